@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from io import BytesIO
 from itertools import zip_longest
 from reprlib import recursive_repr
@@ -14,6 +15,7 @@ from typing import Any, ClassVar, Self
 from zoneinfo import ZoneInfo
 
 from paxos_ray.durable.activity import RunningTurn
+from paxos_ray.durable.data.buffer_index import split_index
 from paxos_ray.durable.data.cron import Cron
 from paxos_ray.durable.data.deployment_fields import HiddenFields, Layouts, layouts_of
 from paxos_ray.durable.data.later_fields import gains_fields
@@ -46,7 +48,8 @@ class StoredObject:
 
     It prints like `Line(article='rope', count=2)`. A pandas DataFrame or Series has only a `shape`
     field. Similarly, torch, Arrow and Polars values show their `shape`, or the `value` of their
-    only item, instead of their data.
+    only item, instead of their data. So do NumPy arrays that are stored outside the actor's pickle,
+    while such `bytes` show their `size`.
 
     Pydantic secrets and fields with `repr=False` are shown as `<hidden>`.
     """
@@ -434,6 +437,49 @@ def _datetime(*args: Any) -> Any:
     return datetime(*args)
 
 
+class _UnloadedBuffer(StoredObject):
+    """Stands in for an out-of-band buffer, since inspection never reads chunks."""
+
+    def __init__(self, size: int, is_writable: int) -> None:
+        self.class_name = "bytearray" if is_writable else "bytes"
+        self.fields = {"size": size}
+        self.values = []
+
+    def __buffer__(self, flags: int) -> memoryview:
+        """Let the unpickler check whether the buffer is read-only."""
+        return memoryview(b"")
+
+    __reduce__ = _StandIn.__reduce__
+
+
+class _UnloadedArray(StoredObject):
+    """Stands in for a NumPy array whose items may be in an `_UnloadedBuffer`."""
+
+    def __init__(self, *_: Any) -> None:
+        self.class_name = "ndarray"
+        self.fields = {}
+        self.values = []
+
+    def __setstate__(self, state: tuple[Any, ...]) -> None:
+        _, shape, dtype, *_ = state
+        self.fields = {"shape": shape, "dtype": str(dtype)}
+
+    __reduce__ = _StandIn.__reduce__
+
+
+def _array_from_buffer(
+    load: Callable[..., Any], buffer: Any, dtype: Any, shape: Any, *rest: Any
+) -> Any:
+    """Wrap NumPy's `_frombuffer`, which is `load`."""
+    if not isinstance(buffer, _UnloadedBuffer):
+        return load(buffer, dtype, shape, *rest)
+    if len(rest) == 2 and rest[1] is not None:  # the axes are stored in the order of their strides
+        shape = tuple(shape[axis] for axis in rest[1])
+    array = _UnloadedArray()
+    array.__setstate__((1, shape, dtype))
+    return array
+
+
 class _Reader(pickle.Unpickler):
     def __init__(
         self,
@@ -444,7 +490,10 @@ class _Reader(pickle.Unpickler):
         sizes: Mapping[int, int],
         code_of: Callable[[str], bytes],
     ) -> None:
-        super().__init__(BytesIO(packed))
+        index, pickled = split_index(packed)
+        buffers = () if index is None else map(_UnloadedBuffer, index.sizes, index.writable)
+        super().__init__(BytesIO(pickled), buffers=buffers)
+        self._has_buffers = index is not None
         self._class_name = class_name
         self._layouts = layouts
         self._hidden = hidden
@@ -460,6 +509,10 @@ class _Reader(pickle.Unpickler):
                 return self._collection
             case "paxos_ray", "stored_code":
                 return self._code_of
+            case "numpy", "_frombuffer" if self._has_buffers:
+                return partial(_array_from_buffer, self._import(package, module, name))
+            case "numpy", "_reconstruct" if self._has_buffers:
+                return _UnloadedArray
             case "builtins", "getattr":
                 return _attribute
             case "inspect", "getattr_static":  # in a `RateGrant`
@@ -468,6 +521,10 @@ class _Reader(pickle.Unpickler):
                 return _datetime
             case "copyreg", "_reconstructor":
                 return lambda cls, _, value: cls(value)
+        return self._import(package, module, name)
+
+    def _import(self, package: str, module: str, name: str) -> Any:
+        """Import a name if that is safe, or else return a stand-in."""
         if name in _IMPORTABLE_NAMES.get(package, "").split():
             with suppress(ImportError):
                 return super().find_class(module, name)

@@ -385,6 +385,8 @@ class Feature:
     """A deployment records its fields' annotations, and hosts check old values after a change."""
     EQUAL_HANDLES: Final = 23
     """In a replicated method, handles of methods, objects and groups compare by their target."""
+    STATE_BUFFERS: Final = 23
+    """An actor's arrays, tensors and large bytes are stored in chunks, outside its pickle."""
     LEASE_DOWNTIME: Final = 23
     """Downtime counts toward a kept lease whose holder does not renew it afterward."""
 

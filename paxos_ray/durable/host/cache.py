@@ -5,12 +5,18 @@ from math import inf
 from typing import Any, Final
 
 from paxos_ray.durable.data.deployment_fields import HostSettings
-from paxos_ray.durable.host.slots import Actor, Slot
+from paxos_ray.durable.host.slots import Actor, Slot, Turn
 
 ACTOR_BYTES: Final = 1_500
 """The memory overhead of a cached actor, excluding its state.
 
 The state is counted twice, because the host also holds it unpickled.
+"""
+
+_LARGE_SHARE: Final = 4
+"""An actor with buffers counts as at most `cache_bytes` divided by this number.
+
+Otherwise, one that is larger than the cache would evict all others and be reloaded for each turn.
 """
 
 _BUSY_PER_TICK: Final = 1_000  # how many busy actors `evict` skips; a backlog can keep many busy
@@ -51,9 +57,21 @@ class ActorCache:
     def set_state(self, actor: Actor, state: bytes | None) -> None:
         """Set an actor's state and account for its size."""
         size = 0 if state is None else ACTOR_BYTES + 2 * len(state) + actor.item_bytes
+        if not state:
+            actor.buffers = None
+        elif actor.buffers is not None:
+            size = min(size + 2 * actor.buffers.size, self._settings.cache_bytes // _LARGE_SHARE)
         self._bytes += size - actor.size
         actor.state = state
         actor.size = size
+
+    def take_buffers(self, turn: Turn) -> None:
+        """Keep the buffers that a turn has read, even on a copy, unless they are outdated."""
+        actor = turn.actor.slot.actors.get(turn.actor.key)
+        if actor is not None and actor.state == turn.actor.state:
+            actor.buffers = turn.buffers
+            self.set_state(actor, actor.state)
+        turn.buffers = None
 
     def set_instance(self, actor: Actor, instance: Any, item_bytes: int = 0) -> None:
         """Set an actor's instance and account for the size of its collections."""
@@ -69,6 +87,7 @@ class ActorCache:
         del actor.slot.actors[actor.key]
         self._bytes -= actor.size
         actor.instance = None
+        actor.buffers = None
 
     def evict(self, now: float) -> None:
         """Evict actors that have been idle too long, and others while the cache is full."""

@@ -35,8 +35,8 @@ def _length(index: Any) -> int:
         part = left.popleft()
         if type(part).__name__ == "ndarray":
             return len(part)
-        if getattr(part, "class_name", "") in ("Array", "ChunkedArray"):  # PyArrow
-            (length,) = part.fields["shape"]
+        if getattr(part, "class_name", "") in ("Array", "ChunkedArray", "ndarray"):  # not loaded
+            length, *_ = part.fields["shape"]
             return int(length)
         left.extend(_parts(part))
     raise LookupError

@@ -27,6 +27,8 @@ _STORAGES: Final = {
 }
 """The dtype and `struct` item format for each PyTorch storage class."""
 
+_ITEM_FORMATS: Final = dict(_STORAGES.values())
+
 _STORAGE_PICKLES: Final = 5  # these are followed by the storage's item count and its items
 _FLOAT32_DIGITS: Final = 7
 _UNKNOWN_FORM: Final = AttributeError, LookupError, TypeError, ValueError, struct.error
@@ -63,9 +65,8 @@ def summary_of(module: str, name: str, args: tuple[Any, ...]) -> Summary | None:
 def _of_torch(name: str, args: tuple[Any, ...]) -> Summary | None:
     match name, args:
         case "_rebuild_tensor_v2", (storage, offset, shape, _, _, _, *flags):
-            (packed,) = storage.values
-            kind, start = _read_storage(packed)
-            dtype, item_format = _STORAGES[kind]
+            packed, start, dtype = _read_storage(storage)
+            item_format = _ITEM_FORMATS.get(dtype) if isinstance(packed, bytes | bytearray) else ""
             if prod(shape) != 1 or not item_format or any(flags):  # a flag may negate the items
                 return Summary("Tensor", {"shape": shape, "dtype": dtype})
             position = start + offset * struct.calcsize(item_format)
@@ -90,8 +91,12 @@ def _of_torch(name: str, args: tuple[Any, ...]) -> Summary | None:
     return None
 
 
-def _read_storage(packed: bytes) -> tuple[str, int]:
-    """Return a pickled storage's class name and the offset of its first item."""
+def _read_storage(storage: Any) -> tuple[Any, int, str]:
+    """Return a storage's bytes, if they were loaded, the offset of its first item and its dtype."""
+    if storage.class_name == "stored_storage":
+        content, dtype, _ = storage.values
+        return content, 0, repr(dtype)
+    (packed,) = storage.values
     file = BytesIO(packed)
     (name,) = [
         str(argument).removeprefix("torch ")
@@ -99,7 +104,8 @@ def _read_storage(packed: bytes) -> tuple[str, int]:
         for opcode, argument, _ in pickletools.genops(file)
         if opcode.name == "GLOBAL"
     ]
-    return name, file.tell() + struct.calcsize("<q")
+    dtype, _ = _STORAGES[name]
+    return packed, file.tell() + struct.calcsize("<q"), dtype
 
 
 def _as_shown(item: Any, dtype: str) -> Any:

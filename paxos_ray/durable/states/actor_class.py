@@ -16,7 +16,7 @@ fails and rolls back its own call, instead of making the actor unusable after a 
 
 import inspect
 import pickle
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from copy import copy
 from functools import partial
@@ -39,6 +39,7 @@ from paxos_ray.durable.code.ray_handles import RESULT_WARNING, is_ray_handle
 from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.owner import current_collections, touched_items
+from paxos_ray.durable.data.buffer_index import CHUNK_BYTES
 from paxos_ray.durable.data.deployment_fields import (
     Deployed,
     Migration,
@@ -54,6 +55,7 @@ from paxos_ray.durable.states.imported_code import ImportedCode
 from paxos_ray.durable.states.loaded_code import LoadedCode
 from paxos_ray.durable.states.own_code import OwnCode, PatchableMethods
 from paxos_ray.durable.states.pickled_code import PickledCode
+from paxos_ray.durable.states.state_buffers import Buffers
 from paxos_ray.durable.states.state_forms import actor_from, as_state, has_only_attributes
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
@@ -61,6 +63,7 @@ from paxos_ray.durable.states.state_pickling import (
     state_digest,
 )
 from paxos_ray.durable.states.state_reducer import StateReducer
+from paxos_ray.durable.states.state_splitting import BuffersTooLarge, Packed, StateSplitter
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.classes.decorators import is_pinned, is_workflow
@@ -70,6 +73,7 @@ from paxos_ray.machines.errors import (
     InvalidClass,
     OperationFailed,
     RemoteTraceback,
+    TooLarge,
     format_error,
 )
 from paxos_ray.machines.pickling.applications import Application
@@ -152,6 +156,7 @@ class ActorClass:
         """Returns whether a pickle needs a `StateLoader`."""
         self.answers = AnswerLoader(code, bool(self.pinned or deployment.get("is_earlier")))
         self.reducer = StateReducer(code, warn)
+        self.splitter = StateSplitter(client, self.catalogue)
         self._layouts = [(change.since, change.unpack()) for change in layouts_of(deployment)]
         self._refuses_renames = False
         is_own = program is not None
@@ -213,8 +218,11 @@ class ActorClass:
         attributes = attributes_of(instance)
         return any(name in attributes for name in self.transients)
 
-    def pack(self, instance: Any) -> bytes:
-        """Pickle an actor's state. Raises `CannotSnapshot` if it could not be loaded again."""
+    def pack(self, instance: Any, earlier: Buffers | None = None) -> Packed:
+        """Pickle an actor's state, and copy the buffers that differ from the `earlier` ones.
+
+        Raises `TooLarge`, or `CannotSnapshot` if the state could not be loaded again.
+        """
         # Compare only names, since a copy may be a subclass instance (see `without_finalizer`).
         if type(instance).__name__ != self.cls.__name__:
             self._warn(
@@ -227,16 +235,26 @@ class ActorClass:
             if name in attributes:
                 aside[name] = attributes.pop(name)
         try:
-            state = plain_pickle(attributes) if self.has_only_attributes else None
-            if state is None:
-                state = as_state(self._checked_pickle, instance)
+            packed: Packed | None = None
+            if self.has_only_attributes:
+                is_large = self.splitter.has_seen_large
+                state = None if is_large else plain_pickle(attributes)
+                if state is not None and len(state) <= CHUNK_BYTES:
+                    return state, None
+                if is_large or state is not None:
+                    packed = self.splitter.pack_plain(attributes, earlier)
+            if packed is None:
+                split = partial(self.splitter.pack, self.reducer.reduce, earlier, self.test_load)
+                packed = as_state(split, instance)
                 self.reducer.check_views(attributes)
+        except BuffersTooLarge as error:
+            raise TooLarge(f"the call was undone: this {self.name} is too large: {error}") from None
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
             why = f"the state of {self.name} cannot be stored: {format_error(error)}"
             raise CannotSnapshot(why + self._advice(attributes)) from None
         finally:
             attributes.update(aside)
-        return state
+        return packed
 
     def load(
         self,
@@ -245,8 +263,9 @@ class ActorClass:
         migrate: Callable[[Any], Any] | None = None,
         *,
         is_copy: bool = False,
+        buffers: Buffers | None = None,
     ) -> Any:
-        """Load an actor from a state written by `generation`.
+        """Load an actor from a pickle written by `generation`, with a private copy of its buffers.
 
         With `is_copy`, no `__del__` runs for the result. Unpickling errors propagate.
 
@@ -254,9 +273,11 @@ class ActorClass:
         be missing their new fields and still have the removed ones.
         """
         if not self.needs_loader(state):
-            instance = actor_from(pickle.loads(state), self.cls, self.has_only_attributes, is_copy)
+            value = pickle.loads(state, buffers=buffers)
+            instance = actor_from(value, self.cls, self.has_only_attributes, is_copy)
             return instance if migrate is None else migrate(instance)
         loader = self.loader(generation, is_copy)
+        loader.buffers = buffers or ()
         if migrate is None:
             with HomeClientScope(self.client):
                 value = as_state(loader.load_complete, state)
@@ -274,10 +295,11 @@ class ActorClass:
         loader.drop_removed()
         return instance
 
-    def is_same(self, state: bytes, generation: int, new_state: bytes) -> bool:
-        """Return whether two pickles hold the same value, even if their bytes differ."""
-        old = self.load(state, generation, is_copy=True)
-        new = self.load(new_state, self.generation, is_copy=True)
+    def is_same(self, first: Packed, generation: int, second: Packed) -> bool:
+        """Return whether two states hold the same value, even if their bytes differ."""
+        (state, buffers), (new_state, new_buffers) = first, second
+        old = self.load(state, generation, is_copy=True, buffers=buffers)
+        new = self.load(new_state, self.generation, is_copy=True, buffers=new_buffers)
         with HomeClientScope(self.client):
             return as_state(state_digest, old) == as_state(state_digest, new)
 
@@ -285,12 +307,9 @@ class ActorClass:
         """Return the name of the attribute with the largest pickle, or "" if unknown."""
         sizes = {"": 0}
         for name, value in attributes_of(instance).items():
-            with (
-                suppress(Exception),
-                HomeClientScope(self.client),
-            ):  # `__getstate__` may leave it out
+            with suppress(Exception):  # `__getstate__` may leave it out
                 if name not in self.transients:
-                    sizes[name] = len(pack(value, self.catalogue, self._reduce_without_items))
+                    sizes[name] = self.splitter.pickle_size(self._reduce_without_items, value)
         return max(sizes, key=sizes.__getitem__)
 
     def load_migration(self, migration: Migration) -> Callable[[Any], Any]:
@@ -439,11 +458,17 @@ class ActorClass:
         """Pickle a value and test-load it while the call can still be rolled back."""
         with HomeClientScope(self.client):
             packed = pack(value, self.catalogue, reduce or self.reducer.reduce)
-            if self.reducer.needs_loader:
-                StateLoader(self.catalogue, is_copy=True).load(packed)
-            else:
-                unpack(packed, self.catalogue)
+            self.test_load(packed)
         return packed
+
+    def test_load(self, packed: bytes, buffers: Iterable[Any] = ()) -> None:
+        """Load and discard a pickle that this code just wrote. Unpickling errors propagate."""
+        if self.reducer.needs_loader:
+            loader = StateLoader(self.catalogue, is_copy=True)
+            loader.buffers = buffers
+            loader.load(packed)
+        else:
+            unpack(packed, self.catalogue, buffers=buffers)
 
     def _advice(self, attributes: Mapping[str, Any]) -> str:
         """Return a hint that names the first attribute that cannot be stored, if any."""

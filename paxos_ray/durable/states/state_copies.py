@@ -9,24 +9,13 @@ from collections.abc import Container
 from functools import partial
 from typing import Any
 
-from paxos_ray.client.home import HomeClientScope
-from paxos_ray.durable.data.values import plain_pickle
 from paxos_ray.durable.states.actor_class import ActorClass
+from paxos_ray.durable.states.state_buffers import Buffers
 from paxos_ray.durable.states.state_forms import as_state
-from paxos_ray.durable.states.state_pickling import (
-    attributes_of,
-    without_extras,
-)
-from paxos_ray.machines.errors import (
-    CannotSnapshot,
-    TooLarge,
-    format_error,
-)
-from paxos_ray.machines.pickling.by_value import (
-    LimitedBuffer,
-    Reduce,
-    pack,
-)
+from paxos_ray.durable.states.state_pickling import attributes_of
+from paxos_ray.durable.states.state_splitting import BuffersTooLarge, Packed, PickleTooLarge
+from paxos_ray.machines.errors import CannotSnapshot, TooLarge, format_error
+from paxos_ray.machines.pickling.by_value import Reduce
 
 
 class StateCopier:
@@ -38,33 +27,29 @@ class StateCopier:
         self._reduce = reduce
         self._most_bytes = most_bytes
 
-    def pack(self) -> bytes:
-        """Return the pickled state. Raises `CannotSnapshot` or `TooLarge`."""
-        buffer = LimitedBuffer(self._most_bytes)
+    def pack(self, earlier: Buffers | None) -> Packed:
+        """See `ActorClass.pack`. Buffers do not count toward the limit."""
+        splitter = self._code.splitter
+        split = partial(
+            splitter.pack, self._reduce_part, earlier, None, most_bytes=self._most_bytes
+        )
         try:
-            packed = self._pickle_into(buffer, self._actor)
+            packed = None
             # Use the same form that a turn would produce, so a query can quickly tell that it
-            # changed nothing. The pickle above comes first because only it stops at the limit.
-            plain = plain_pickle(self._attributes()) if self._code.has_only_attributes else None
+            # changed nothing.
+            if self._code.has_only_attributes:
+                packed = splitter.pack_plain(self._attributes(), earlier, self._most_bytes)
+            return packed or as_state(split, self._actor)
+        except BuffersTooLarge as error:
+            raise TooLarge(str(error)) from None
+        except PickleTooLarge:
+            why = f"it is too large{self._advice()}. {copy_limit(self._most_bytes)}"
+            raise TooLarge(why) from None
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
-            why = "it is too large" if buffer.is_exceeded else format_error(error)
-        else:
-            return plain or packed
-        if buffer.is_exceeded and self._code.reducer.can_omit_extras():
-            with without_extras():
-                packed = self.pack()
-            self._code.reducer.warn_of_omitted_extras()
-            return packed
-        why += self._advice()
-        raise TooLarge(why) if buffer.is_exceeded else CannotSnapshot(why)
+            raise CannotSnapshot(format_error(error) + self._advice()) from None
 
     def _attributes(self) -> Any:
         return _without(self._code.transients, attributes_of(self._actor))
-
-    def _pickle_into(self, buffer: LimitedBuffer, value: Any) -> bytes:
-        packer = partial(pack, known=self._code.catalogue, reduce=self._reduce_part, buffer=buffer)
-        with HomeClientScope(self._code.client):
-            return as_state(packer, value)
 
     def _reduce_part(self, value: Any) -> tuple[Any, ...] | None:
         reduced = self._reduce(value)
@@ -78,15 +63,23 @@ class StateCopier:
 
     def _advice(self) -> str:
         """Return a hint naming the first attribute that cannot be pickled within the limit."""
+        measure = partial(
+            self._code.splitter.pickle_size, self._reduce_part, most_bytes=self._most_bytes
+        )
         for name, attribute in self._attributes().items():
             try:
-                self._pickle_into(LimitedBuffer(self._most_bytes), attribute)
+                as_state(measure, attribute)
             except BaseException:  # noqa: BLE001 - pickling can raise anything
                 return (
                     f". The cause is `self.{name}`: keep it in a local variable, or declare it "
                     "with @paxos_ray.transient"
                 )
         return ""
+
+
+def copy_limit(most_bytes: int) -> str:
+    """Return the sentence that explains the size limit of a copy."""
+    return f"The limit is a quarter of cache_bytes, {most_bytes:,}"
 
 
 def _without(transients: Container[str], state: Any) -> Any:

@@ -35,8 +35,6 @@ class ExtrasReducer:
         self._warn = warn
         # An entry lasts as long as the pickler's memo refers to it.
         self._storages: WeakValueDictionary[object, Any] = WeakValueDictionary()
-        self.were_stored = False
-        """Whether any value so far has had extras."""
 
     def reduce(self, value: Any, stores_extras: bool) -> tuple[Any, ...] | None:
         """Return a value's reduction, or None for the default."""
@@ -46,7 +44,6 @@ class ExtrasReducer:
                 f"is reloaded. {advice}"
             )
         extras = extras_of(value) if stores_extras else {}
-        self.were_stored |= bool(extras)
         if is_instance(value, *_TENSOR):
             match value.__reduce_ex__(5):
                 case make, arguments if extras:

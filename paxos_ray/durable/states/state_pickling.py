@@ -23,7 +23,7 @@ from paxos_ray.durable.code.ray_handles import (
     load_handle,
 )
 from paxos_ray.durable.collections.base import DurableCollection
-from paxos_ray.machines.pickling.array_contents import is_instance
+from paxos_ray.machines.pickling.array_contents import is_instance, table_content
 from paxos_ray.machines.pickling.by_name import named_member
 from paxos_ray.machines.pickling.by_value import Catalogue, Key, count_arguments, reduce_cached
 from paxos_ray.machines.pickling.changed_classes import RowMatcher
@@ -145,6 +145,8 @@ class _StateReader(StructureReader):
             return b"@%d;" % id(value)
         if type(value) is itertools.count:  # Python 3.14 cannot reduce it
             return b"+" + self.of(count_arguments(value))
+        if is_instance(value, "pyarrow", "Array"):  # a stored slice may include other rows
+            return b"A" + self.of([str(value.type), table_content(value)])
         if not (may_have_extras(value) and stores_extras.get()):
             return super()._object(value)
         from paxos_ray.durable.states.state_extras import extras_of

@@ -18,6 +18,7 @@ from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE, LostHandle, is_ray
 from paxos_ray.durable.code.shared_values import is_sampled
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import reduce_in_state
+from paxos_ray.durable.states.buffer_reducers import reduce_arrow_slice
 from paxos_ray.durable.states.loaded_code import LoadedCode
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
@@ -118,6 +119,8 @@ class StateReducer:
         self._examine(cls)
         if issubclass(cls, BaseException):
             return reduction(value)
+        if is_instance(value, "pyarrow", "Array"):
+            return reduce_arrow_slice(value)
         if reduced := reduce_converted(value):
             return reduced
         if issubclass(cls, dict | list | set | deque) and is_user_module(cls.__module__):
@@ -133,18 +136,6 @@ class StateReducer:
         else:
             self._ordinary.add(cls)
         return None
-
-    def can_omit_extras(self) -> bool:
-        """Return whether a state or item might be smaller if it were pickled `without_extras`."""
-        return self._extras is not None and self._extras.were_stored and stores_extras.get()
-
-    def warn_of_omitted_extras(self) -> None:
-        """Warn that a state or an item was pickled `without_extras`."""
-        self._warn(
-            "an actor fits its size limits only without its gradients and the extra attributes of "
-            "its optimizers and data frames, so a reloaded or copied actor will not have them. "
-            "Call backward(), step() and zero_grad() in one method, or raise state_bytes"
-        )
 
     def warn_of_row(self, model: type) -> None:
         """Warn if the database row being pickled is part of a step's result or checkpoint."""

@@ -18,7 +18,7 @@ import itertools
 import pickle
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from importlib import import_module
@@ -250,20 +250,22 @@ def pack(
     known: Catalogue | None = None,
     reduce: Reduce | None = None,
     buffer: BytesIO | None = None,
+    keep: Callable[[pickle.PickleBuffer], object] | None = None,
 ) -> bytes:
     """Pickle a value.
 
     The `known` catalog's own classes are pickled by name, so read the pickle with the same
     catalog. `reduce` is called for each class and each object that is not of a built-in type.
+    For `keep`, see `pack_in_parts`.
 
     Pickling can raise almost any exception.
     """
     buffer = buffer or BytesIO()
-    _packer(buffer, known, reduce).dump(value)
+    _packer(buffer, known, reduce, keep).dump(value)
     return buffer.getvalue()
 
 
-Buffers = Sequence[memoryview]
+Buffers = Iterable[Any]
 """The out-of-band buffers of a pickle from `pack_in_parts`."""
 
 Find = Callable[[str, str], Any]

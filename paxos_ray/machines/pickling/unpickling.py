@@ -6,7 +6,7 @@ with an unpickler that uses `find_global`.
 
 import dataclasses
 import pickle
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from io import BytesIO
 from typing import Any, Final
@@ -54,7 +54,7 @@ class Unpickler(pickle.Unpickler):
         return find_global(super().find_class, module, name)
 
 
-def loads(packed: bytes, *, buffers: Sequence[memoryview] = ()) -> Any:
+def loads(packed: bytes, *, buffers: Iterable[Any] = ()) -> Any:
     """Replace `pickle.loads` for a value that may contain code."""
     if packed.find(CODE_MARK) < 0:
         return pickle.loads(packed, buffers=buffers)

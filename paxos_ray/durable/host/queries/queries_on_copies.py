@@ -52,6 +52,7 @@ class QueriesOnCopies:
             return
         real = query.actor
         query.actor = Actor(real.key, real.slot, real.state, real.version, is_copy=True)
+        query.actor.buffers = real.buffers
         query.actor.commit = real.commit  # the reply waits for this: rule "confirmed queries"
         query.began = turns.now
         self.items.add_copy(query)

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.data.effects import Outgoing, TimerOrder
+from paxos_ray.durable.states.state_buffers import Buffers
 from paxos_ray.durable.workflows.activation.effects import Effects
 from paxos_ray.machines.actors.schema.run_rows import UNCHANGED, RunVersion
 
@@ -79,6 +80,7 @@ class Outcome(NamedTuple):
         is_held: Whether to leave this failure unrecorded. A message then stays first in line until
             `Turns.resume_messages` is called. A call frees its actor until `Turns.end` is called
             again.
+        buffers: The out-of-band buffers of `state`. The chunks that changed are among the `items`.
     """
 
     reply: bytes
@@ -94,6 +96,7 @@ class Outcome(NamedTuple):
     cause: Cause | None = None
     copy: RunCopy | None = None
     is_held: bool = False
+    buffers: Buffers | None = None
 
 
 class RunCopy(NamedTuple):
@@ -105,6 +108,7 @@ class RunCopy(NamedTuple):
         changes: The changes to apply, in order, to the stored collections.
         size: The total size in bytes.
         refusal: If set, the outcome that queries receive instead.
+        buffers: The out-of-band buffers of `state`.
     """
 
     runner: Any = None
@@ -112,6 +116,7 @@ class RunCopy(NamedTuple):
     changes: Sequence[Outcome] = ()
     size: int = 0
     refusal: Outcome | None = None
+    buffers: Buffers | None = None
 
 
 NOT_BEGUN: Final = RunCopy()

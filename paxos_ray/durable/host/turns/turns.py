@@ -474,6 +474,8 @@ class Turns:
             self.abandoned.discard(turn)
             turn.instance = None
             return
+        if turn.buffers is not None:
+            self.cache.take_buffers(turn)
         self.cache.set_instance(turn.actor, turn.instance, turn.item_bytes)
         turn.instance = None
         if not outcome.is_held or turn.is_call:  # a held message gets another turn
@@ -578,6 +580,7 @@ class Turns:
 
         if outcome.state is not None:
             actor.version = outcome.version
+            actor.buffers = outcome.buffers
             self.cache.set_state(actor, outcome.state)
         if self.idle_watch is not None:
             self.idle_watch.note_turn(actor)

@@ -86,6 +86,7 @@ def after_migration(runner: WorkflowRunner, migration: Outcome) -> WorkflowRunne
 
     def load(turn: Turn, instance: Instance) -> object:
         actor = Actor(turn.actor.key, turn.actor.slot, migration.state, migration.version)
+        actor.buffers = migration.buffers
         return runner.load(replace(turn, actor=actor), instance)
 
     def read_items(turn: Turn, request: PageRequest) -> ItemsPage:

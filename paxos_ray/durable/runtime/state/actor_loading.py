@@ -11,6 +11,7 @@ stores it, unless the migrations had other effects (rule "one migrated copy").
 """
 
 import inspect
+import pickle
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Protocol
@@ -18,12 +19,14 @@ from typing import Any, Final, Protocol
 from paxos_ray import real_time
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext, ActorGroup
+from paxos_ray.durable.data.buffer_index import BUFFERS, split_index
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_kinds import TurnKind
 from paxos_ray.durable.runtime.event_loops.actor_loops import ActorLoops
 from paxos_ray.durable.runtime.event_loops.loops import discard
 from paxos_ray.durable.runtime.hooks import call_within
+from paxos_ray.durable.runtime.loaded_run import timeout_suspended
 from paxos_ray.durable.runtime.replay.trials import with_changes
 from paxos_ray.durable.runtime.state.pending_migrations import (
     Migrated,
@@ -34,6 +37,8 @@ from paxos_ray.durable.runtime.state.pending_migrations import (
 )
 from paxos_ray.durable.runtime.state.storing import Instance, StateWriter
 from paxos_ray.durable.states.actor_class import ActorClass
+from paxos_ray.durable.states.state_buffers import Buffers
+from paxos_ray.durable.states.state_splitting import Packed
 from paxos_ray.durable.states.writers import Writers
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.context import current_context
@@ -75,16 +80,42 @@ def load_actor(runner: LoadingRunner, turn: Turn, instance: Instance, stored: by
     instance.suffix = writers.suffix(runner.deployment)
     if writers.due(runner.deployment):
         return ActorMigration(runner, turn, stored).load_into(instance)
+    buffers = None
+    if not state.startswith(pickle.PROTO):
+        state, buffers = _with_buffers(runner, turn, state)
+    code = runner.code
     try:
-        instance.object = runner.code.load(state, actor.version, is_copy=actor.is_copy)
+        instance.object = code.load(state, actor.version, is_copy=actor.is_copy, buffers=buffers)
     except MigrationFailed, TurnCancelled:
         raise
     except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
-        raise _cannot_load(runner.code, error) from None
+        raise _cannot_load(code, error) from None
     instance.state = state
+    instance.buffers = instance.stored_buffers = buffers
     instance.version = actor.version
     instance.note_collections(instance.object)
+    if buffers is not None:
+        runner.states.note_loaded(instance)
     return False
+
+
+def _with_buffers(runner: LoadingRunner, turn: Turn, state: bytes) -> Packed:
+    """Return a stored state's pickle and buffers, reading them only if the host has no copy."""
+    try:
+        index, pickled = split_index(state)
+        if index is None:
+            return pickled, None
+        actor = turn.actor
+        # A turn may have a stand-in for its actor. The revision shows which copy is the right one.
+        for holder in actor, turn, actor.slot.actors.get(actor.key, actor):
+            buffers = holder.buffers
+            if buffers is not None and buffers.index.revision == index.revision:
+                return pickled, buffers
+        with timeout_suspended(turn):
+            turn.buffers = Buffers.read(index, partial(runner.read_items, turn))
+        return pickled, turn.buffers
+    except (LookupError, ValueError) as error:
+        raise _cannot_load(runner.code, error) from None
 
 
 def _cannot_load(code: ActorClass, error: BaseException) -> MigrationFailed:
@@ -101,13 +132,15 @@ class ActorMigration:
         self._runner = runner
         self._turn = turn
         self._stored = stored
-        self._state, self._writers = Writers.split(stored, turn.actor.version)
+        state, self._writers = Writers.split(stored, turn.actor.version)
+        self._state, self._buffers = _with_buffers(runner, turn, state)
         self._migrations = self._writers.due(runner.deployment)
 
     def load_into(self, instance: Instance) -> bool:
         """Load the migrated actor. See `load_actor` for the result and exceptions."""
         runner = self._runner
         turn = self._turn
+        instance.stored_buffers = self._buffers
         pending = self._find_pending()
         is_query = turn.kind is not TurnKind.ACTIVATION and turn.method in runner.code.queries
         if is_query and runner.states.cannot_store(turn):
@@ -135,13 +168,16 @@ class ActorMigration:
         version = self._turn.actor.version
         migrate = partial(self._migrate, instance)
         try:
-            instance.object = code.load(self._state, version, migrate, is_copy=is_copy)
+            instance.object = code.load(
+                self._state, version, migrate, is_copy=is_copy, buffers=self._buffers
+            )
         except MigrationFailed, TurnCancelled:
             raise
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
             self._runner.on_failed_migration(self._migrations[-1].digest, format_redacted(error))
             raise _cannot_load(code, error) from None
         instance.state = self._state
+        instance.buffers = self._buffers
         instance.version = version
 
     def _migrate(self, instance: Instance, actor: Any) -> Any:
@@ -186,10 +222,10 @@ class ActorMigration:
             return with_changes(page, request.collection, pending.outcome)
 
         instance.collections.reader = read
-        instance.state = pending.state
+        instance.state, instance.buffers = pending.packed
         instance.version = runner.code.generation
         instance.object = runner.code.load(
-            pending.state, instance.version, is_copy=turn.actor.is_copy
+            instance.state, instance.version, is_copy=turn.actor.is_copy, buffers=instance.buffers
         )
         instance.note_collections(instance.object)
 
@@ -231,6 +267,7 @@ class ActorMigration:
 
         copy = Instance(runner.states.new_collections())
         copy.collections.reader = read
+        copy.stored_buffers = self._buffers
         copy.suffix = self._writers.suffix(runner.deployment)
         outer_context = current_context.get()
         context = TrialContext(runner, turn)
@@ -248,6 +285,8 @@ class ActorMigration:
             runner.running[turn] = outer_context
             if copy.loop is not None:
                 discard(copy.loop)
-        have_effects = context.has_effects or bool(outcome.items)
+        have_effects = context.has_effects or any(
+            each.collection != BUFFERS for each in outcome.items
+        )
         source = self._stored, turn.actor.version
         return Migrated(source, pages, outcome, have_effects, item_digest(outcome, items))

@@ -2,7 +2,6 @@
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable
-from types import SimpleNamespace
 from typing import Any, Final
 
 from paxos_ray.durable.collections.table import ItemChanges
@@ -11,11 +10,10 @@ from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_kinds import STARTS, TurnKind
 from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.states.actor_class import ActorClass
-from paxos_ray.durable.states.state_pickling import attributes_of
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, size_of
 from paxos_ray.machines.actors.starts import is_start
 from paxos_ray.machines.errors import TooLarge
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.level import Feature
 
 CHANGE_BYTES: Final = 8 << 20
 """The size limit for a turn's collection changes that must go in a single commit."""
@@ -23,11 +21,10 @@ CHANGE_BYTES: Final = 8 << 20
 _STATE_STEP_BYTES: Final = 256  # pickle sizes vary slightly, even for equal values
 
 _ADVICE: Final = "Keep data that grows in a paxos_ray.DurableList or DurableDict"
-_LARGE_VALUE_ADVICE: Final = (
-    "If this {kind} never changes, load it in a @paxos_ray.transient attribute. Otherwise, save "
-    "each version to shared storage and keep only its path"
+_UPGRADE_ADVICE: Final = (
+    "Arrays, tensors, gradients and large bytes stop counting once the island has reached feature "
+    f"level {Feature.STATE_BUFFERS}, so finish its upgrade"
 )
-_FEW_PARTS: Final = 64  # a larger container is large because of its length
 
 
 class StateLimit:
@@ -64,35 +61,11 @@ class StateLimit:
 
     def _advice(self, actor: Any, size: int) -> str:
         name = self._class.largest_attribute(actor)
-        if not name:
-            return _ADVICE
-        value = attributes_of(actor)[name]
-        if kind := "value" if isinstance(value, bytes | bytearray) else self._large_kind(value):
-            advice = _LARGE_VALUE_ADVICE.format(kind=kind)
-            if kind != "model":
-                advice += ", or split it into the items of a paxos_ray.DurableList"
-            if max(size, self._state_bytes) < MAX_STATE_BYTES:
-                advice += ". You can also raise state_bytes, up to 8 MiB"
-            return f"The largest attribute is `self.{name}`. {advice}"
-        return f"{_ADVICE}; the largest attribute is `self.{name}`"
-
-    def _large_kind(self, value: Any, depth: int = 3) -> str:
-        """Return "model" or "array" if that is what makes a value large, or else ""."""
-        if isinstance(value, dict) and hasattr(value, "_metadata"):  # from torch's `state_dict`
-            return "model"
-        # A user's own class with `predict` may also contain data that grows.
-        installed = [base for base in type(value).__mro__ if not is_user_module(base.__module__)]
-        if any(hasattr(base, "state_dict") or hasattr(base, "predict") for base in installed):
-            return "model"
-        if any(hasattr(base, "shape") for base in installed):
-            return "array"
-        parts = value if isinstance(value, list | tuple | dict) else attributes_of(value)
-        if not depth or len(parts) > _FEW_PARTS:
-            return ""
-        values = parts.values() if isinstance(parts, dict) else parts
-        numbered = {str(number): part for number, part in enumerate(values)}
-        largest = self._class.largest_attribute(SimpleNamespace(**numbered))
-        return largest and self._large_kind(numbered[largest], depth - 1)
+        advice = f"{_ADVICE}; the largest attribute is `self.{name}`" if name else _ADVICE
+        advice += ". Load a value that never changes in a @paxos_ray.transient attribute"
+        if max(size, self._state_bytes) < MAX_STATE_BYTES:
+            advice += ". You can also raise state_bytes, up to 8 MiB"
+        return advice if self._class.splitter.is_enabled else f"{advice}. {_UPGRADE_ADVICE}"
 
 
 def bytes_in_place(changes: Iterable[ItemChanges]) -> int:

@@ -8,11 +8,14 @@ from datetime import datetime, timedelta
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple, override
 
+from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.context import ActorContext
+from paxos_ray.durable.data.buffer_index import BUFFERS, split_index
 from paxos_ray.durable.host.slots import Actor
 from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import state_digest
+from paxos_ray.durable.states.state_splitting import Packed
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, ItemsPage, PageRequest
 
 _COMPARISONS: Final = 20  # how many states a host migrates twice to compare the results
@@ -57,32 +60,43 @@ class Migrated(NamedTuple):
     item_digest: bytes
 
     @property
-    def state(self) -> bytes:
-        """The pickle of the migrated actor."""
-        return self.outcome.state or b""
+    def packed(self) -> Packed:
+        """The pickle and buffers of the migrated actor."""
+        _, pickled = split_index(self.outcome.state or b"")
+        return pickled, self.outcome.buffers
+
+    @property
+    def collection_changes(self) -> list[ItemChanges]:
+        """The changes to the actor's own collections, as opposed to its buffers."""
+        return [each for each in self.outcome.items if each.collection != BUFFERS]
 
     @property
     def size(self) -> int:
-        """The approximate memory use of the migrated actor."""
+        """The approximate memory use of the migrated actor, apart from its buffers."""
         stored, _ = self.source
-        items = (item for each in self.outcome.items for item in (*each.keys, *each.items))
+        items = (item for each in self.collection_changes for item in (*each.keys, *each.items))
         item_bytes = sum(ITEM_BYTES + len(item) for item in items)
-        return _ENTRY_BYTES * (1 + len(self.pages)) + len(stored) + len(self.state) + item_bytes
+        state_bytes = len(stored) + len(self.outcome.state or b"")
+        return _ENTRY_BYTES * (1 + len(self.pages)) + state_bytes + item_bytes
 
     def differs_from(self, other: Migrated, code: ActorClass) -> bool:
         """Return whether two results are known to have different values."""
-        if self.outcome.items != other.outcome.items and self.item_digest != other.item_digest:
+        if (
+            self.collection_changes != other.collection_changes
+            and self.item_digest != other.item_digest
+        ):
             return True
-        if self.state != other.state:
+        if self.packed != other.packed:
             with suppress(Exception):  # a warning must not fail a query
-                return not code.is_same(self.state, code.generation, other.state)
+                return not code.is_same(self.packed, code.generation, other.packed)
         return False
 
 
 def item_digest(outcome: Outcome, items: list[Any]) -> bytes:
     """Compute `Migrated.item_digest`, which is empty if the items cannot be compared."""
     with suppress(Exception):
-        return state_digest(([(each.removed, each.keys) for each in outcome.items], items))
+        keys = [(each.removed, each.keys) for each in outcome.items if each.collection != BUFFERS]
+        return state_digest((keys, items))
     return b""
 
 
@@ -122,11 +136,17 @@ class PendingMigrations:
             if (old := self._by_actor.get(key)) is not None:
                 if (old.source, old.pages) == (new.source, new.pages):
                     return old
-                self._free_bytes += self._by_actor.pop(key).size
+                self._free_bytes += self._charge(self._by_actor.pop(key))
             if new.size <= self._most_bytes:
                 self._by_actor[key] = new
-                self._free_bytes -= new.size
+                self._free_bytes -= self._charge(new)
             while self._free_bytes < 0:
                 _, oldest = self._by_actor.popitem(last=False)
-                self._free_bytes += oldest.size
+                self._free_bytes += self._charge(oldest)
         return new
+
+    def _charge(self, migrated: Migrated) -> int:
+        """Return how much of the cache a result occupies. No buffers are too large to keep."""
+        buffers = migrated.outcome.buffers
+        buffer_bytes = 0 if buffers is None else min(buffers.size, self._most_bytes // 4)
+        return min(migrated.size + buffer_bytes, self._most_bytes)

@@ -25,7 +25,9 @@ from paxos_ray.durable.runtime.observability.log_records import muted
 from paxos_ray.durable.runtime.replay.checked_replay import CheckedReplay
 from paxos_ray.durable.runtime.replay.trials import after_migration, with_changes
 from paxos_ray.durable.runtime.runner import Runner
-from paxos_ray.durable.states.state_copies import StateCopier
+from paxos_ray.durable.states.state_buffers import stored_state
+from paxos_ray.durable.states.state_copies import StateCopier, copy_limit
+from paxos_ray.durable.states.state_splitting import Packed
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.journal import BEGIN
 from paxos_ray.durable.workflows.loop import RunLoop
@@ -90,6 +92,7 @@ class RunCopies:
         if made.refusal is not None:
             return made.refusal
         query.actor.state = made.state
+        query.actor.buffers = made.buffers
         query.actor.version = made.runner.code.generation
         if made.runner is not self._runner:
             import_guard.set(made.runner.code.import_guard())  # each turn has its own context
@@ -157,34 +160,36 @@ class RunCopies:
 
         token = current_context.set(loaded.context)  # determines which version is pickled
         try:
-            state = StateCopier(
+            state_copier = StateCopier(
                 runner.code, loaded.instance.object, reduce, self._most_bytes
-            ).pack()
-            _try_loading(runner, state)
+            )
+            pickled, buffers = packed = state_copier.pack(loaded.instance.buffers)
+            _try_loading(runner, packed)
+            state = stored_state(pickled, buffers)
             items = copier.changes()
             size = len(state) + sum(size_of(each.keys, each.items) for each in items)
             if size > self._most_bytes:
-                raise TooLarge(f"with its changed items it has {size:,} bytes")
+                limit = copy_limit(self._most_bytes)
+                raise TooLarge(f"with its changed items it has {size:,} bytes. {limit}")
         except (CannotSnapshot, TooLarge) as error:
             why = f"a live query cannot copy `self` of the run {turn.run_id!r}: {error}"
-            if isinstance(error, TooLarge):
-                why += f". The limit is a quarter of cache_bytes, {self._most_bytes:,}"
             return RunCopy(runner, refusal=failure(type(error)(why)))
         finally:
             current_context.reset(token)
         changes = Outcome(NO_RESULT, version=runner.code.generation, items=items)
         size += sum(size_of(part.keys, part.items) for each in below for part in each.items)
-        return RunCopy(runner, state, (*below, changes), size)
+        return RunCopy(runner, state, (*below, changes), size, buffers=buffers)
 
 
-def _try_loading(runner: Runner, state: bytes) -> None:
+def _try_loading(runner: Runner, packed: Packed) -> None:
     """Raise `CannotSnapshot` if a copy cannot be loaded.
 
     If this were left to the query, its error would blame the stored state.
     """
+    pickled, buffers = packed
     token = current_collections.set(runner.states.new_collections())
     try:
-        runner.code.load(state, runner.code.generation, is_copy=True)
+        runner.code.load(pickled, runner.code.generation, is_copy=True, buffers=buffers)
     except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
         raise CannotSnapshot(f"its pickle cannot be loaded: {format_error(error)}") from None
     finally:
@@ -197,6 +202,7 @@ def _activation_for(turn: Turn) -> Turn:
     known = turn.actor
     actor = Actor(known.key, known.slot, known.state, known.version, known.timers)
     actor.tenant = known.tenant
+    actor.buffers = known.buffers or turn.buffers
     replay = Turn.resumption(actor)
     replay.make_activation(ActiveRun(turn.run_id))
     replay.method = turn.journal.method

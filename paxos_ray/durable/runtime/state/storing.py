@@ -4,7 +4,6 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import partial
 from typing import Any, Final
 
 from paxos_ray.client.client import Client
@@ -19,7 +18,9 @@ from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.runtime.state import limits
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.item_pickling import ItemPickler
+from paxos_ray.durable.states.state_buffers import Buffers, chunk_changes, stored_state
 from paxos_ray.durable.states.state_pickling import attributes_of, without_extras
+from paxos_ray.durable.states.state_splitting import Packed
 from paxos_ray.machines.errors import CannotSnapshot, QueryWrites, TooLarge, island_full
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 
@@ -35,20 +36,25 @@ class Instance:
 
     Attributes:
         object: The instance of the user's class.
-        state: The object's pickle after the last turn, including any extras that did not fit.
+        state: The object's pickle after the last turn.
+        buffers: The out-of-band buffers of that pickle.
         version: The version of that pickle.
+        stored_buffers: The buffers that the island has. They can differ from `buffers` even if
+            `is_stored` is true, because equal values can be pickled differently.
         is_stored: False for a new or migrated actor until its first successful turn.
         suffix: The bytes stored after the pickle. See `Writers`.
     """
 
     __slots__ = (
         *("__weakref__", "collection_names", "collections", "is_stored", "loop", "object"),
-        *("state", "suffix", "version"),
+        *("buffers", "state", "stored_buffers", "suffix", "version"),
     )
 
     def __init__(self, collections: ActorCollections) -> None:
         self.object: Any = None
         self.state = b""
+        self.buffers: Buffers | None = None
+        self.stored_buffers: Buffers | None = None
         self.version = 0
         self.is_stored = False
         self.suffix = b""
@@ -88,6 +94,18 @@ class StateWriter:
         """Create the collections for an actor that has not been loaded yet."""
         return ActorCollections(self._codec, self._cache_bytes // _ITEMS_SHARE)
 
+    def note_loaded(self, instance: Instance) -> None:
+        """Pickle a newly loaded actor that has buffers, to learn which objects they belong to.
+
+        This also spares its first query from comparing both pickles by value.
+        """
+        with suppress(CannotSnapshot, TooLarge), instance.collections:
+            state, buffers = self._class.pack(instance.object, instance.buffers)
+            if instance.version == self._class.generation and instance.collections.are_as_stored:
+                instance.state, instance.buffers = state, buffers
+            elif buffers == instance.buffers:  # the next write must still store the new pickle
+                instance.buffers = buffers
+
     def before_query(self, instance: Instance) -> list[ItemChanges]:
         """Return the collection changes made before a query runs.
 
@@ -95,12 +113,12 @@ class StateWriter:
         """
         if instance.is_stored and instance.version != self._class.generation:
             with suppress(CannotSnapshot), instance.collections:  # new fields may add collections
-                self._class.pack(instance.object)
+                self._class.pack(instance.object, instance.buffers)
                 instance.is_stored = instance.collections.are_as_stored
         if instance.is_stored:
             return []
         with instance.collections:
-            instance.state, changes = self._pack(instance, is_query=True)
+            (instance.state, instance.buffers), changes = self._pack(instance, is_query=True)
         instance.version = self._class.generation
         return changes
 
@@ -123,56 +141,39 @@ class StateWriter:
         For a query, `before` is the result of `before_query`. May raise `CannotSnapshot`,
         `QueryWrites`, `TooLarge` or `IslandFull`.
         """
-        try:
-            with instance.collections:
-                state, changes = self._pack(instance, is_query=before is not None)
-                if before is not None:
-                    if changes != before or not self._is_same(instance, state):
-                        self._discard_extras(turn, instance, before)
-                        state, changes = instance.state, before
-                    # Store a new state if there is space, because it could differ next time.
-                    if instance.is_stored or self.cannot_store(turn):
-                        if not instance.is_stored:
-                            turn.instance = None
-                        self._settle(instance, state, changes)
-                        return Outcome(reply, is_query=True)
-                    changes = instance.collections.changes()  # recompute as for a write
-                size = limits.bytes_in_place(changes) if changes else 0
-                if size <= limits.CHANGE_BYTES:
-                    return self._write(turn, instance, context, reply, state, changes)
-                in_place = (each for each in changes if limits.bytes_in_place([each]))  # no appends
-                changed = [each.collection for each in in_place if instance.collections.keeps(each)]
-                is_conversion = not instance.is_stored or instance.collections.have_outdated_items
-                # Users cannot spread a conversion, or the changes of a run, over several turns.
-                is_indivisible = is_conversion or turn.kind is TurnKind.ACTIVATION
-                if not (is_indivisible and changed):
-                    raise limits.too_many_changes(size)
-        except TooLarge:
-            if not self._class.reducer.can_omit_extras():
-                raise
-            return self._without_extras(
-                instance, partial(self.outcome, turn, instance, context, reply, before)
-            )
+        with instance.collections:
+            packed, changes = self._pack(instance, is_query=before is not None)
+            if before is not None:
+                if changes != before or not self._is_same(instance, packed):
+                    self._discard_extras(turn, instance, before)
+                    packed, changes = (instance.state, instance.buffers), before
+                # Store a new state if there is space, because it could differ next time.
+                if instance.is_stored or self.cannot_store(turn):
+                    if not instance.is_stored:
+                        turn.instance = None
+                    self._settle(instance, packed, changes)
+                    return Outcome(reply, is_query=True)
+                changes = instance.collections.changes()  # recompute as for a write
+            size = limits.bytes_in_place(changes) if changes else 0
+            if size <= limits.CHANGE_BYTES:
+                return self._write(turn, instance, context, reply, packed, changes)
+            in_place = (each for each in changes if limits.bytes_in_place([each]))  # no appends
+            changed = [each.collection for each in in_place if instance.collections.keeps(each)]
+            is_conversion = not instance.is_stored or instance.collections.have_outdated_items
+            # Users cannot spread a conversion, or the changes of a run, over several turns.
+            is_indivisible = is_conversion or turn.kind is TurnKind.ACTIVATION
+            if not (is_indivisible and changed):
+                raise limits.too_many_changes(size)
         for number in changed:  # a new collection can be sent ahead in drafts
             instance.collections.rewrite(number)
         return self.outcome(turn, instance, context, reply, before=None)
-
-    def _without_extras(self, instance: Instance, build: Callable[[], Outcome]) -> Outcome:
-        """Build an outcome that omits the extras. The object in memory keeps them."""
-        with instance.collections:
-            in_memory = self._class.pack(instance.object)
-        with without_extras():
-            outcome = build()
-        instance.state = in_memory  # so that the next turn does not seem to have added the extras
-        self._class.reducer.warn_of_omitted_extras()
-        return outcome
 
     def _discard_extras(self, query: Turn, instance: Instance, before: list[ItemChanges]) -> None:
         """Unload an actor whose query changed only extras, or else raise `QueryWrites`."""
         method = f"{self._class.name}.{query.method}"
         with without_extras():
-            state, changes = self._pack(instance, is_query=True)
-            if changes != before or not self._is_same(instance, state):
+            packed, changes = self._pack(instance, is_query=True)
+            if changes != before or not self._is_same(instance, packed):
                 raise QueryWrites(
                     f"{method} is marked as a query and changes the actor; that was undone"
                 )
@@ -189,8 +190,11 @@ class StateWriter:
         May raise `CannotSnapshot` or `TooLarge`.
         """
         with instance.collections:
-            state, changes = self._pack(instance, is_query=False)
-            outcome = Outcome(b"", state=state, version=self._class.generation, items=changes)
+            (pickled, buffers), changes = self._pack(instance, is_query=False)
+            changes += chunk_changes(instance.stored_buffers, buffers)
+            state = stored_state(pickled, buffers)
+            version = self._class.generation
+            outcome = Outcome(b"", state=state, version=version, items=changes, buffers=buffers)
             return outcome, instance.collections.touched()
 
     def cannot_store(self, query: Turn) -> bool:
@@ -204,16 +208,18 @@ class StateWriter:
     def undo_if_unchanged(self, instance: Instance) -> bool:
         """Return whether a failed turn left the actor unchanged, so that it can be reused."""
         with suppress(BaseException), instance.collections:  # pickling can raise anything
-            state, changes = self._pack(instance, is_query=True)
-            if not changes and self._is_same(instance, state):
+            packed, changes = self._pack(instance, is_query=True)
+            _, buffers = packed
+            # Reloading changed buffers costs less than comparing them by value.
+            if not changes and buffers == instance.buffers and self._is_same(instance, packed):
                 instance.collections.settle(changes)
                 return True
         return False
 
-    def _pack(self, instance: Instance, is_query: bool) -> tuple[bytes, list[ItemChanges]]:
-        state = self._class.pack(instance.object)
+    def _pack(self, instance: Instance, is_query: bool) -> tuple[Packed, list[ItemChanges]]:
+        packed = self._class.pack(instance.object, instance.buffers)
         changes = instance.collections.changes(is_query) if instance.collections.known else []
-        return state, changes
+        return packed, changes
 
     def _write(
         self,
@@ -221,26 +227,36 @@ class StateWriter:
         instance: Instance,
         context: ActorContext,
         reply: bytes,
-        state: bytes,
+        packed: Packed,
         changes: list[ItemChanges],
     ) -> Outcome:
+        pickled, buffers = packed
+        state = pickled if buffers is None else stored_state(pickled, buffers)
         self._limit.check(instance.object, len(state), len(turn.actor.state or b""))
         version = self._class.generation
         # No item is newer than its actor's state: rule "old code reads old states".
         has_newer_items = changes and turn.actor.version != version
-        is_changed = state != instance.state or not instance.is_stored or has_newer_items
-        new_state = state + instance.suffix if is_changed else None
+        is_changed = pickled != instance.state or buffers != instance.buffers
+        new_state = None
+        items = changes
+        if is_changed or not instance.is_stored or has_newer_items:
+            new_state = state + instance.suffix
+            if buffers is not instance.stored_buffers:
+                items = [*changes, *chunk_changes(instance.stored_buffers, buffers)]
         # From here on, the method's threads cannot add effects that the outcome would miss.
         context._close()  # noqa: SLF001 - internal API
         timers = tuple(context._timer_orders.values())
-        outcome = Outcome(reply, None, new_state, version, timers, context._sent_messages, changes)
+        messages = context._sent_messages
+        outcome = Outcome(reply, None, new_state, version, timers, messages, items, buffers=buffers)
         if OVER_QUOTA in self._full() and limits.grows(turn, outcome):
             raise island_full()
-        self._settle(instance, state, changes)
+        if new_state is not None:
+            instance.stored_buffers = buffers
+        self._settle(instance, packed, changes)
         return outcome
 
-    def _settle(self, instance: Instance, state: bytes, changes: list[ItemChanges]) -> None:
-        instance.state = state
+    def _settle(self, instance: Instance, packed: Packed, changes: list[ItemChanges]) -> None:
+        instance.state, instance.buffers = packed
         instance.version = self._class.generation
         instance.is_stored = True
         if not (instance.collections.known or instance.collection_names):
@@ -278,9 +294,9 @@ class StateWriter:
                     "are two copies, so keep the item's index or key instead"
                 )
 
-    def _is_same(self, instance: Instance, state: bytes) -> bool:
-        old = instance.state
-        return state == old or self._class.is_same(old, instance.version, state)
+    def _is_same(self, instance: Instance, packed: Packed) -> bool:
+        old = instance.state, instance.buffers
+        return packed == old or self._class.is_same(old, instance.version, packed)
 
 
 def _is_mutable(value: Any) -> bool:
