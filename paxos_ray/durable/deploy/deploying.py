@@ -53,7 +53,7 @@ from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.transfer import upload
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of, query_of
-from paxos_ray.machines.actors.schema.answers import Summary
+from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.actors.turns.hosts import StoredDeployment
 from paxos_ray.machines.errors import AlreadyDeployed, InvalidClass, IslandHeld
 from paxos_ray.machines.pickling.applications import (
@@ -167,7 +167,7 @@ class _Deployer:
         actors: Actors[Any] = Actors(client, name)
         try:
             self._await_hosts(
-                actors, written, deadline, progress, has_default_limit=limit_s is None
+                actors, before, written, deadline, progress, has_default_limit=limit_s is None
             )
         except InvalidClass:  # a host rejected the deployment
             if may_lack_dotenv and had_source:  # a release may need a new setting
@@ -362,6 +362,7 @@ class _Deployer:
     def _await_hosts(
         self,
         actors: Actors[Any],
+        before: Group | None,
         written: _Written,
         deadline: Deadline,
         progress: bool | None,
@@ -383,7 +384,13 @@ class _Deployer:
             # hosts.
             return summary["settled"] or (not has_changed and serves_current_code(summary))
 
-        summary = actors.await_hosts(is_done, version, deadline, progress, has_default_limit)
+        untried: set[str] = set()
+        if self._own_hosts is not None and before is not None and before.version == version:
+            if before.summary["error"] is not None:  # it may be an earlier program's
+                untried = {host.id for host in hosts_in(before.summary) if not host.node}
+        summary = actors.await_hosts(
+            is_done, version, deadline, progress, has_default_limit, untried
+        )
         warn_of_shorter_times(self._name, summary, self._wanted.settings)
 
     def _undo_scaling(self, before: Summary) -> None:
