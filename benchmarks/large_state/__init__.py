@@ -25,7 +25,7 @@ def measure(console: Console, trials: int, parts: Iterable[str]) -> Report:
         for part in parts:
             with TemporaryDirectory(dir=".", ignore_cleanup_errors=True) as name:
                 directory = Path(name).resolve()
-                with launched(part, storage=directory / "island") as island:
-                    with report.part(console, part):
-                        PARTS[part](report, trials, island, directory)
+                launch = launched(part, storage=directory / "island")
+                with launch as island, report.part(console, part):
+                    PARTS[part](report, trials, island, directory)
     return report

@@ -6,7 +6,7 @@ Each collection therefore stores that code once, under its own key, and items re
 
 import pickle
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
@@ -16,6 +16,7 @@ from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.table import ItemTable
 from paxos_ray.durable.data.values import MESSAGE_BYTES, plain_pickle, too_large
 from paxos_ray.durable.states.actor_class import ActorClass
+from paxos_ray.durable.states.array_items import ArrayItemPickler
 from paxos_ray.durable.states.state_pickling import state_digest, stored_code
 from paxos_ray.machines.actors.schema.item_rows import StoredItem
 from paxos_ray.machines.errors import (
@@ -71,11 +72,12 @@ class ItemPickler:
         """See `ItemCodec.pack_changed`. Raises `CannotSnapshot`, `TooLarge`."""
         changed: dict[str, bytes] = {}
         classes: dict[str, bytes] = {}
+        fast = ArrayItemPickler(partial(self._class.reducer.reduce, is_item=True))
         try:
             with HomeClientScope(self._client):
                 for key, value in table.touched.items():
                     used: dict[str, bytes] = {}
-                    plain = plain_pickle(value)
+                    plain = fast.pack(value)
                     packed = self._pack(value, used) if plain is None else plain
                     if self._is_unchanged(table, key, packed, is_query):
                         continue
