@@ -38,6 +38,9 @@ class Create[T](Identified):
     def _identifiers(self) -> tuple[object, ...]:
         return (self._group,)
 
+    def _given_options(self) -> tuple[object, ...]:
+        return self._options
+
     @with_keywords(CallOptions)
     def options(self, **options: Unpack[CallOptions]) -> Self:
         """Return a copy with options such as `idempotency_key`. See `Method.options`."""

@@ -1,7 +1,9 @@
 """Base class for handles that workflows distinguish by their target."""
 
+from paxos_ray.handles.comparable import Comparable
 
-class Identified:
+
+class Identified(Comparable):
     """A handle that contributes its `_identifiers` to a step or message digest.
 
     Any other object from this package contributes only its class name.
@@ -17,3 +19,6 @@ class Identified:
         against this.
         """
         raise NotImplementedError
+
+    def _referent(self) -> tuple[object, ...]:
+        return type(self), *self._identifiers()

@@ -9,6 +9,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.large_values import CallDeadline, fetch, is_lost, is_stored, send
 from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.handles.comparable import Comparable
 from paxos_ray.handles.idempotency import IdempotencyKey, takes_key
 from paxos_ray.handles.map import Map
 from paxos_ray.handles.objects import check_name
@@ -37,7 +38,7 @@ _RETRY_DELAY_S = 0.2
 _PAGE_KEYS = 1_000
 
 
-class LargeMap:
+class LargeMap(Comparable):
     """A map from string keys to values that are too large for the log.
 
     A value can be any picklable object up to gigabytes in size, such as a table, an image or model
@@ -82,6 +83,9 @@ class LargeMap:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return LargeMap, (self._client, self._name)
+
+    def _referent(self) -> tuple[object, ...]:
+        return LargeMap, self._name
 
     @takes_key
     def put(

@@ -9,6 +9,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.steps import DefaultLimit
+from paxos_ray.handles.comparable import Comparable
 from paxos_ray.machines.actors.calls import (
     ChangeMethod,
     Query,
@@ -59,7 +60,7 @@ class DeadMessage:
     error: str
 
 
-class Messages:
+class Messages(Comparable):
     """The messages sent to an island's objects, available as `island.messages`.
 
     `Actors` provides the same methods for messages sent to durable actors.
@@ -69,6 +70,9 @@ class Messages:
 
     def __init__(self, client: Client, name: str = REGISTRY) -> None:
         self._client, self._object = client, name
+
+    def _referent(self) -> tuple[object, ...]:
+        return self._kind, self._object
 
     def waiting(self) -> int:
         """Return the number of messages that are delayed or waiting for an attempt."""

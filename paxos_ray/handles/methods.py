@@ -111,6 +111,13 @@ class Method[T](Identified):
     def _identifiers(self) -> tuple[object, ...]:
         return self._object, self._method
 
+    def _referent(self) -> tuple[object, ...]:
+        return Method, *self._identifiers()  # a handle with `of` has methods of another class
+
+    def _given_options(self) -> tuple[object, ...]:
+        key = self._key and (self._key.key, self._key.ttl_ms)
+        return key, self._delay_ms, self.patience_s, self.consistency
+
     def _callee(self) -> Callee:
         return Callee(f"{self._object}.{unqualified(self._method)}")
 

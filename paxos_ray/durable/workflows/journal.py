@@ -39,6 +39,7 @@ class Version:
 
     UNCHANGED_ACTORS: Final = 5  # a step that changes its actor fails the run
     CLOSED_GENERATORS: Final = 5  # a run closes the method's async generators before it ends
+    EQUAL_HANDLES: Final = 5  # handles of methods, objects and groups compare by their target
 
 
 VERSION: Final = 5

@@ -87,6 +87,8 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self, seed: int, report: Callable[[dict[str, Any]], None], version: int = VERSION
     ) -> None:
         self.version = version
+        self.has_equal_handles = version >= Version.EQUAL_HANDLES
+        """Read by `handles.comparable`."""
         self.now_ms = 0
         self.is_spinning = False
         """Whether the loop's tasks have exceeded `MAX_CALLBACKS`. Only `unwind` runs them again."""

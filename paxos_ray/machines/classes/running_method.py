@@ -59,6 +59,12 @@ def in_replicated_method() -> bool:
     return bool(running) and get_ident() in running
 
 
+def level_of_method() -> int:
+    """Return the feature level of this thread's replicated method, or else the highest level."""
+    method = running.get(get_ident())
+    return LEVEL if method is None else method.level
+
+
 def in_workflow() -> bool:
     """Return whether this thread is running a workflow method."""
     return bool(workflow_threads) and get_ident() in workflow_threads

@@ -291,6 +291,11 @@ def unpack(
         _catalogue.reset(token)
 
 
+def is_unpacking() -> bool:
+    """Return whether a value of an object or an actor, such as its state, is being unpickled."""
+    return _catalogue.get() is not None
+
+
 @contextmanager
 def using(catalogue: Catalogue | None) -> Iterator[None]:
     """Make every unpickler resolve classes like `unpack` for the duration of a `with` block."""

@@ -1,0 +1,46 @@
+"""Equality for handles, which are only names and are copied whenever their holder is reloaded."""
+
+import asyncio
+from typing import Any
+
+from paxos_ray.client.home import is_same_island
+from paxos_ray.machines.classes.running_method import in_workflow, level_of_method
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling.by_value import is_unpacking
+
+
+class Comparable:
+    """A handle that equals another if they have the same island, target and options."""
+
+    __slots__ = ()
+
+    _client: Any
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Comparable) or _compares_by_identity():
+            return NotImplemented
+        return (
+            self._referent() == other._referent()
+            and self._given_options() == other._given_options()
+            and is_same_island(self._client, other._client)
+        )
+
+    def __hash__(self) -> int:
+        return hash(self._referent())
+
+    def _referent(self) -> tuple[object, ...]:
+        """Return the kind of handle, and the names and keys of what it refers to."""
+        raise NotImplementedError
+
+    def _given_options(self) -> tuple[object, ...]:
+        """Return the settings that make calls through this handle behave differently."""
+        return ()
+
+
+def _compares_by_identity() -> bool:
+    """Return whether the running code must see handles as 0.18 did, each equal only to itself."""
+    if is_unpacking():  # a stored set or dict may have equal handles, and must not lose one
+        return True
+    if in_workflow():  # a replay must take the same branches
+        return not getattr(asyncio.get_running_loop(), "has_equal_handles", True)
+    return level_of_method() < Feature.EQUAL_HANDLES
