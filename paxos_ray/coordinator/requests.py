@@ -50,5 +50,6 @@ def coordinator_handlers(
         requests.ReadEvents.handler(read_events),
         requests.ReadEnvironment.handler(lambda _: tuple(hosts.environments.launcher)),
         requests.SuperviseHosts.handler(lambda _: hosts.wake()),
+        requests.CountPlaces.handler(hosts.count_places),
         requests.RaiseLevel.handler(raise_level),
     )

@@ -29,6 +29,9 @@ EXAMPLES: list[Request[Any]] = [
     requests.ReadEvents(new=EVENTS),
     requests.ReadEnvironment(),
     requests.SuperviseHosts(),
+    requests.CountPlaces(
+        resources={"GPU": 0.5}, accelerator_type="H200", label_selector={"a": "b"}, only_free=True
+    ),
     requests.BriefDeputy(news=7),
     requests.RaiseLevel(),
     requests.ReportDeputy(),

@@ -49,8 +49,8 @@ def test_released_methods_keep_their_names_and_traits(trait, expected):
     [
         (
             "is_forwarded",
-            "FetchSnapshot FetchStreamed ReadEvents ReadLimits ReadRows ReadSamples ReportActivity "
-            "ReportWaits WriteErasure",
+            "CountPlaces FetchSnapshot FetchStreamed ReadEvents ReadLimits ReadRows ReadSamples "
+            "ReportActivity ReportWaits WriteErasure",
         ),
         ("has_deputy", "ReadEnvironment ReadEvents ReadLimits ReadSamples"),
     ],

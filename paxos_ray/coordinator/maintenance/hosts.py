@@ -56,6 +56,7 @@ from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import UpgradeNeeded
 from paxos_ray.wire.reports import RayAddress
+from paxos_ray.wire.requests import CountPlaces
 from paxos_ray.wire.settings import HOST, namespace
 
 log = logging.getLogger("paxos_ray")
@@ -135,6 +136,12 @@ class HostSupervisor:
     def wake(self) -> None:
         """Poll the stores now, because a program may have deployed or scaled durable actors."""
         self._changed.set()
+
+    async def count_places(self, request: CountPlaces) -> int:
+        """Return how many hosts with the request's needs fit on the cluster's current nodes."""
+        await self._nodes.refresh()
+        needs = host_needs(request.plain().fields, self._router.settings)
+        return needs.places(self._nodes.all, request.only_free)
 
     def silent_hosts(self) -> dict[str, float]:
         """Return the hosts that are alive but long unresponsive, with the seconds for each.

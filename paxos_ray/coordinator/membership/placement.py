@@ -61,6 +61,17 @@ class Needs(NamedTuple):
         """Return the eligible nodes where the process could start immediately."""
         return [node for node in self.eligible(nodes) if covers(node.free, self.reserved)]
 
+    def places(self, nodes: Iterable[Node], only_free: bool) -> int:
+        """Count the processes that fit on these nodes. They must reserve some resource."""
+        total = 0
+        for node in self.eligible(nodes):
+            offered = node.free if only_free else node.resources
+            total += min(
+                int((offered.get(name, 0.0) + _PRECISION / 2) / amount)
+                for name, amount in self.reserved.items()
+            )
+        return total
+
 
 def covers(offered: Mapping[str, float], needed: Mapping[str, float]) -> bool:
     """Return whether `offered` contains at least the `needed` amount of each resource."""

@@ -39,6 +39,7 @@ from paxos_ray.durable.deploy.class_warnings import (
     warn_of_ray_features,
 )
 from paxos_ray.durable.deploy.code_choice import Described
+from paxos_ray.durable.deploy.default_hosts import DEFAULT_HOSTS, default_hosts
 from paxos_ray.durable.deploy.environment import (
     portable_options,
     required_after,
@@ -63,9 +64,6 @@ from paxos_ray.machines.pickling.applications import (
 )
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import OutcomeUnknown
-
-DEFAULT_HOSTS = 2
-"""With two hosts, actors fail over immediately when one dies."""
 
 _HELD = (
     "the island is held after its restore, so that it does not repeat the original's payments or "
@@ -306,10 +304,19 @@ class _Deployer:
         id = secrets.token_hex(4) if group is None else group.id
         replaced = 0 if group is None else group.version
         if hosts is None:
-            hosts = DEFAULT_HOSTS if group is None else group.summary["wanted"]
+            hosts = self._undeclared_hosts(group, new)
         stored = cast(StoredDeployment, new)
         change = change_of(self._name, Store.deploy, id, replaced, stored, hosts)
         return call_store(self._client, change, TIMEOUT_S)
+
+    def _undeclared_hosts(self, group: Group | None, new: Deployment) -> int:
+        """Return the host count for a deployment that does not change the declared one."""
+        if group is not None:
+            summary = group.summary
+            is_default = not summary["declared"] and summary["wanted"] == DEFAULT_HOSTS
+            if not is_default or new["ray_digest"] == group.deployment["ray_digest"]:
+                return summary["wanted"]
+        return default_hosts(self._client, self._ray_options, is_new=group is None)
 
     def _variable_lock(self) -> AbstractContextManager[object]:
         """Return the lock to hold from `_set_variables` until the group exists."""
