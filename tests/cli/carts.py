@@ -26,7 +26,7 @@ class Cart:
     def expire(self) -> None:
         paxos_ray.context().delete()
 
-    def call(self) -> str:
+    def key(self) -> str:
         return repr(paxos_ray.context().key)
 
 

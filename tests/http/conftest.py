@@ -11,7 +11,7 @@ import pytest
 from tests.http.shop import Line, Order, SoldOut
 
 SERVED = {
-    "methods": ["add", "count", "find", "place", "call", "row", "fail", "crash"],
+    "methods": ["add", "count", "find", "place", "echo", "row", "fail", "crash"],
     "signals": {"approval": bool, "line *": Line, "go": None},
     "errors": {SoldOut: 409},
 }

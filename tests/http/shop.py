@@ -61,7 +61,7 @@ class Order:
         await step(say, line.article.split("|"))
         return await context().receive(signal) if signal else "placed"
 
-    def call(self, json: int, timeout_s: int, _model: int = 3) -> list[int]:
+    def echo(self, json: int, timeout_s: int, _model: int = 3) -> list[int]:
         return [json, timeout_s, _model]
 
     def linger(self, gate: str) -> None:

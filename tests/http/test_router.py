@@ -38,7 +38,7 @@ def test_calls_and_queries(web: Any, orders: Any) -> None:
     assert web.get("/a/count").json() == web.post("/a/count").json() == 1
     assert web.post("/a/find").json() == [line]
     assert web.post("/a/find", json={"article": "sail"}, headers=KEY).json() == []
-    assert web.post("/a/call", json={"json": 1, "timeout_s": 2}).json() == [1, 2, 3]
+    assert web.post("/a/echo", json={"json": 1, "timeout_s": 2}).json() == [1, 2, 3]
     assert web.post("/a/row").json().keys() == {"id", "article", "count"}
     orders.delete("a")
     problem(web.get("/a/count"), 404)

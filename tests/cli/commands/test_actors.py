@@ -42,15 +42,15 @@ def test_groups_are_listed_with_or_without_ls(
 
 
 def test_a_key_is_a_string_unless_its_type_is_given(run: Any) -> None:
-    assert run("call", "-5", "call", "--key-type", "integer").out == "-5\n"
-    ran = run("call", "-5", "call", "--exact")
+    assert run("call", "-5", "key", "--key-type", "integer").out == "-5\n"
+    ran = run("call", "-5", "key", "--exact")
     assert (ran.out, "pass --key-type integer" in ran.err) == ("'-5'\n", True)
-    assert run("call", ID, "call", "--key-type", "uuid").out == f"{ID!r}\n"
-    assert [run("call", "x", "call", "--key-type", kind).code for kind in ("integer", "uuid")] == [
+    assert run("call", ID, "key", "--key-type", "uuid").out == f"{ID!r}\n"
+    assert [run("call", "x", "key", "--key-type", kind).code for kind in ("integer", "uuid")] == [
         2,
         2,
     ]
-    run("call", "ann", "call")
+    run("call", "ann", "key")
     assert run("keys").out == f"-5\tinteger\n-5\nann\n{ID}\tuuid\n"
     assert run("keys", "a").out == "ann\n"
     page = run("keys", "--after", "-5", "--key-type", "integer", "--count", "1", "--json").out
@@ -102,9 +102,9 @@ def test_the_timeout_holds_for_reads(run: Any, monkeypatch: pytest.MonkeyPatch) 
 
 def test_huge_numbers_are_no_internal_errors(run: Any) -> None:
     for words, code in (
-        (("call", "ann", "call", "--timeout", "inf"), 0),
+        (("call", "ann", "key", "--timeout", "inf"), 0),
         (("keys", "--count", 10**30), 0),
-        (("send", "ann", "call", "--delay", "inf"), 2),
+        (("send", "ann", "key", "--delay", "inf"), 2),
         (("inspect", "9" * 5_000, "--key-type", "integer"), 2),
         (("inspect", "9" * 5_000), 4),
     ):
@@ -116,7 +116,7 @@ def test_dead_messages_of_actors(shop: Any, run: Any, program: Any) -> None:
         return str(program("messages", command, "shop", *words, "--actors", "carts").out)
 
     run("send", "ann", "add", "rope", "2")
-    run("call", "ann", "call")  # after the message
+    run("call", "ann", "key")  # after the message
     assert messages("dead").startswith("1\t1\tcarts['ann'].add('rope', '2')\tTypeError")
     assert [messages("revive", 9), messages("revive", 1)] == ["0\n", "1\n"]
     with pytest.warns(testing.UnheardError):
