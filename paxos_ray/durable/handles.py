@@ -184,6 +184,9 @@ class ActorMethod(ObjectMethod):
     def _identifiers(self) -> tuple[object, ...]:
         return self._object, self._actor, self._method
 
+    def _given_options(self) -> tuple[object, ...]:
+        return *super()._given_options(), self._options
+
     def _callee(self) -> Callee:
         return super()._callee()._replace(actor=self._actor)
 

@@ -38,6 +38,7 @@ from paxos_ray.durable.deploy.class_warnings import (
 )
 from paxos_ray.durable.deploy.code_choice import CodeChoice, Described, checked_source
 from paxos_ray.durable.deploy.env_files import Variables
+from paxos_ray.durable.deploy.hidden_methods import refuse_hidden_methods
 from paxos_ray.durable.deploy.settings import checked_settings
 from paxos_ray.durable.deploy.stored_secrets import (
     refuse_credentials,
@@ -265,6 +266,7 @@ def successor(
     is_new_code = code["fingerprint"] not in known
     if is_new_code:
         refuse_bare_steps(wanted.cls)
+        refuse_hidden_methods(wanted.cls, () if current is None else current["methods"])
     failed_migrations = () if group is None else group.summary["failed migrations"]
     settings = wanted.deployed_settings
     with HomeClientScope(client):
