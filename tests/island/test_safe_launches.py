@@ -7,7 +7,10 @@ import pytest
 import paxos_ray
 from paxos_ray import MissingFiles, NameTaken, StorageError, embed, launch, restore
 from paxos_ray.cli import main
+from paxos_ray.island.shutdown import kill_actors
+from paxos_ray.transport.ray_internals import record_storage
 from tests.support.backup_files import description_of, new_key
+from tests.support.soon import SOON_S
 
 pytestmark = [
     pytest.mark.slow,
@@ -72,6 +75,22 @@ def test_files_older_than_the_archive_are_rejected(name, tmp_path):
     with pytest.raises(StorageError, match="the folder is an old copy"):
         paxos_ray.recover(name, storage=old)
     assert launch(name, 1, storage=storage, archive=archive).counter("sold").value() == 7
+
+
+@pytest.mark.parametrize("way", ["get_if_exists", "recover"])
+def test_an_island_that_was_not_launched_here_is_missed_after_a_crash(name, tmp_path, way):
+    island = launch(name, 1, storage=tmp_path)
+    if way == "recover":
+        island.shutdown()
+    record_storage(str(tmp_path / name), False)  # as with an earlier release or another cluster
+    if way == "recover":
+        paxos_ray.recover(name, storage=tmp_path)
+    else:
+        launch(name, 1, storage=tmp_path, get_if_exists=True)
+    kill_actors(name, paxos_ray.attach(name)._client.coordinator, SOON_S)
+    shutil.rmtree(tmp_path / name)
+    with pytest.raises(MissingFiles):
+        launch(name, 1, storage=tmp_path, get_if_exists=True)
 
 
 def test_an_island_whose_directory_vanished_does_not_start_empty(name, tmp_path, cluster, capsys):
