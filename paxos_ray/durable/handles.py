@@ -33,6 +33,7 @@ from paxos_ray.client.reads.read_batches import check_consistency
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import origin_of_task, repeater_for
 from paxos_ray.client.tracing import API, trace
+from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.context_base import CallingContext, calling_step, current_parent
 from paxos_ray.durable.calling.dependency import Dependency
@@ -60,7 +61,7 @@ from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
 from paxos_ray.durable.calling.worker_reads import read_from_worker
 from paxos_ray.durable.data.protocol import MUST_EXIST, STOPPING, ActorName, Keyed
 from paxos_ray.durable.data.trace_headers import with_current_header, with_header
-from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, too_large
+from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.starting import RunStarter
 from paxos_ray.handles.call_options import with_keywords
@@ -74,6 +75,7 @@ from paxos_ray.machines.actors.calls import ChangeMethod, Store, change_of
 from paxos_ray.machines.actors.schema import step_rows
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.starts import for_parent
+from paxos_ray.machines.classes.call_digest import large_call_digest
 from paxos_ray.machines.classes.running_method import (
     in_replicated_method,
     in_workflow,
@@ -85,7 +87,7 @@ from paxos_ray.machines.errors import (
     UnknownMethod,
     UnknownObject,
 )
-from paxos_ray.machines.level import FIRST
+from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.operations import KEYED, Operation, with_key
 from paxos_ray.machines.pickling.by_value import Catalogue
 from paxos_ray.machines.values.checks import Duration
@@ -417,16 +419,27 @@ class ActorMethod(ObjectMethod):
             )
             return (self._object, self._method, (payload,)), FIRST
         payload = pack_arguments(
-            self._client, self._method, args, kwargs, self._known_classes, may_be_large=True
+            self._client,
+            self._method,
+            args,
+            kwargs,
+            self._known_classes,
+            may_be_large=True,
+            max_bytes=large_values.LARGE_BYTES,
         )
-        if len(payload) > MESSAGE_BYTES:  # only a run can keep large values
-            if self._method not in (about(self._client, self._object).get("workflows") or ()):
-                raise too_large(f"the arguments of {self._method} have", len(payload))
+        level = FIRST
+        if len(payload) > MESSAGE_BYTES and not self._starts_run():
+            large_values.check_size(f"the arguments of {self._method}", len(payload))
+            level = Feature.LARGE_CALLS
         # A pickle that contains a reference names a Ray module, so most short pickles can skip the
         # full check. For a long pickle, searching for "ray" is slower than the check itself.
         if len(payload) > _SHORT_PICKLE_BYTES or payload.find(b"ray") >= 0:
             self.references.check_shareable(self._method, payload)
-        return (self._object, self._method, (payload,)), FIRST
+        return (self._object, self._method, (payload,)), level
+
+    def _starts_run(self) -> bool:
+        """Return whether the method is a workflow, asking the island if necessary."""
+        return self._method in (about(self._client, self._object).get("workflows") or ())
 
     def _known_classes(self) -> Catalogue | None:
         if in_replicated_method():
@@ -443,7 +456,14 @@ class ActorMethod(ObjectMethod):
         own = key.within(f"{len(self._actor)}:{self._actor}")  # each actor has its own keys
         if (compare_by := self._options.compare_by) is not None:
             return own.attach(operation, ([], {}), (compare_by,), {})
-        return super()._with_key(own, operation, args, kwargs)
+        size = len(_payload_of(operation))
+        # Earlier releases stored keys for a run's large arguments, so those keep their digest.
+        if size <= MESSAGE_BYTES or in_replicated_method() or self._starts_run():
+            return super()._with_key(own, operation, args, kwargs)
+        parameters = self._description_field("signatures").get(self._method, ([], {}))
+        # Equal arguments can have pickles of different sizes, so a retry may not count as large.
+        digest_of = partial(large_call_digest, has_all_forms=size <= 2 * MESSAGE_BYTES)
+        return own.attach(operation, parameters, args, kwargs, Feature.LARGE_CALLS, digest_of)
 
     # -- calls ----------------------------------------------------------------------------------
 
@@ -453,7 +473,12 @@ class ActorMethod(ObjectMethod):
             gate.wait(0, patience_s)
         if len(payload) <= MESSAGE_BYTES:
             return self._add(operation, payload, self._admit(payload, patience_s))
-        # Large arguments go to the citizens, which keep them until the call is answered.
+        if not self._starts_run():
+            large_calls = ActorCaller.of(self._client, self._object).large_calls
+            with large_calls.reserve(len(payload), patience_s) as reservation:
+                response = self._add(operation, payload, self._admit(b"", patience_s))
+            return reservation.until_answered(response)
+        # A run's large arguments go to the citizens, which keep them until the call is answered.
         loan = lend_arguments(self._client, self._method, payload)
         payload = placeholder(loan.content, is_call=True)
         with ending_on_error(loan):
@@ -464,7 +489,8 @@ class ActorMethod(ObjectMethod):
     async def _send_async(self, operation: Operation) -> Response[Any]:
         refuse_nested_call(self._client.island)
         payload = _payload_of(operation)
-        if len(payload) > MESSAGE_BYTES:  # storing large arguments blocks
+        is_large = len(payload) > MESSAGE_BYTES
+        if is_large and self._starts_run():  # storing its arguments blocks
             return await asyncio.to_thread(self._send, operation, self.patience_s)
         weight = CALL_BYTES + len(payload)
         if (owner := self._options.owner) is not None:
@@ -475,7 +501,12 @@ class ActorMethod(ObjectMethod):
             return await shares.send(owner, key, weight, self.patience_s, send)
         if (gate := self._gate()) is not None:
             await gate.wait_async(0, self.patience_s)
-        return await self._add_with_capacity(operation, weight)
+        if not is_large:
+            return await self._add_with_capacity(operation, weight)
+        large_calls = ActorCaller.of(self._client, self._object).large_calls
+        with await large_calls.reserve_async(len(payload), self.patience_s) as reservation:
+            response = await self._add_with_capacity(operation, CALL_BYTES)
+        return reservation.until_answered(response)
 
     async def _add_with_capacity(self, operation: Operation, weight: int) -> Response[Any]:
         flow_control = self._client.flow_control
@@ -604,7 +635,9 @@ class ActorMethod(ObjectMethod):
         payload = _payload_of(operation)
         if len(payload) > MESSAGE_BYTES and not in_replicated_method():
             subject = f"the arguments of {self._method}"
-            raise refusal(subject, payload, "Use start instead of send, in a program or a step")
+            if self._starts_run():
+                raise refusal(subject, payload, "Use start instead of send, in a program or a step")
+            raise refusal(subject, payload, "Call the method instead of sending it a message")
         # A replicated method adds no trace header, since all citizens must produce the same bytes.
         if API in sys.modules and not in_replicated_method():
             payload = with_current_header(payload)

@@ -126,6 +126,7 @@ class IdempotencyKey(NamedTuple):
         args: Sequence[Any],
         kwargs: Mapping[str, Any],
         level: int = FIRST,
+        digest_of: Callable[..., bytes] = call_digest,
     ) -> Operation:
         """Attach this key to an operation, for an island at the given feature level.
 
@@ -135,7 +136,7 @@ class IdempotencyKey(NamedTuple):
             return self.compared.attach(self, operation)
         _, method, _ = operation
         try:
-            digest = call_digest(method, parameters, args, kwargs, level, is_repeated_step())
+            digest = digest_of(method, parameters, args, kwargs, level, is_repeated_step())
         except Exception as error:
             raise InvalidArguments(
                 f"{method} cannot have an idempotency key, as its arguments cannot be compared "

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from paxos_ray.client.response import Response
+from paxos_ray.durable.data.pieces import Transfer
 from paxos_ray.durable.data.protocol import Keyed, Origin
 from paxos_ray.machines.operations import Operation
 
@@ -32,3 +33,5 @@ class Call:
     on_finished: Callable[[], None] | None = None
     on_duplicate: Callable[[], None] | None = None
     """Called before the response is set if the store added no message for `operation`."""
+    is_uploaded: bool = False  # a host has asked for the last piece of its large arguments
+    download: Transfer | None = None  # its large reply

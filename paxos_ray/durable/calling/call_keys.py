@@ -21,7 +21,7 @@ from paxos_ray.durable.data.protocol import Keyed
 from paxos_ray.handles.idempotency import AutomaticKeys, IdempotencyKey
 from paxos_ray.machines.actors.schema import turn_keys
 from paxos_ray.machines.actors.schema.turn_keys import KeyOrigin, SpentRow, Stamp
-from paxos_ray.machines.classes.call_digest import step_digests
+from paxos_ray.machines.classes.call_digest import quick_digest
 from paxos_ray.machines.operations import MAX_KEY_LENGTH, Operation, with_key
 
 MAX_KEYS: Final = 10_000
@@ -256,8 +256,7 @@ def ids_in_chain(error: BaseException) -> set[int]:
 
 
 def _digest_of(value: object) -> str:
-    own, forms = step_digests("", (value,), {}, by_content=True)
-    return (own if forms is None else forms.portable).hex()
+    return quick_digest(value).hex()
 
 
 _to_json: Callable[[object], str] = json.JSONEncoder(sort_keys=True, default=_digest_of).encode

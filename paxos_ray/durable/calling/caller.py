@@ -27,6 +27,7 @@ from paxos_ray.client.session import deliver, value_for
 from paxos_ray.client.steps import current_step, task_of_step, waiting_writes
 from paxos_ray.durable.calling.context_base import CallingContext
 from paxos_ray.durable.calling.dependency import Dependency
+from paxos_ray.durable.calling.large_calls import LargeCallLimit
 from paxos_ray.durable.calling.large_values import RunName, content_of, expand
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.parked_calls import ParkedCalls
@@ -36,6 +37,7 @@ from paxos_ray.durable.calling.run_waiting import announced_reply, ended_run, re
 from paxos_ray.durable.calling.shares import Shares
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, finish
 from paxos_ray.durable.calling.worker_reads import read_from_worker
+from paxos_ray.durable.data import pieces
 from paxos_ray.durable.data.deployment_fields import About, source_of
 from paxos_ray.durable.data.protocol import (
     DELETE,
@@ -92,6 +94,7 @@ class ActorCaller:
         """The actor key of each call that started a run and is waiting for its result."""
         self.parked = ParkedCalls()
         self.shares = Shares(client, name)
+        self.large_calls = LargeCallLimit(client.is_in_host)
         self._source_fields: Mapping[str, Any] | None = None  # while `about` is unknown
         self._source_read: Response[Any] | None = None
         self._source_deadline = Deadline(0)
@@ -314,6 +317,8 @@ class ActorCaller:
     def _deliver(self, response: Response[Any], reply: bytes) -> None:
         if reply == NO_RESULT:
             response.set_result(None)
+        elif len(reply) > pieces.MAX_WHOLE_BYTES:
+            spawn(self._deliver_large(response, reply))
         elif reply[:1] == pickle.PROTO and reply.find(b"paxos_ray") < 0:
             # It contains no handle or class.
             try:
@@ -342,7 +347,7 @@ class ActorCaller:
             if content_of(reply) is None:
                 self._deliver(response, reply)
             else:
-                response.set_result(await in_thread(partial(self._read_large, response, reply)))
+                await self._deliver_large(response, reply)
         except Exception as error:  # noqa: BLE001 - passed to the caller
             response.set_error(error)
         finally:
@@ -363,6 +368,13 @@ class ActorCaller:
         if run.state == FAILED:
             dependency.note_error(response)
         return run
+
+    async def _deliver_large(self, response: Response[Any], reply: bytes) -> None:
+        """Load a large result in a thread, because this event loop also renews leases."""
+        try:
+            response.set_result(await in_thread(partial(self._read_large, response, reply)))
+        except Exception as error:  # noqa: BLE001 - passed to the caller
+            response.set_error(error)
 
     def _read_large(self, response: Response[Any], reply: bytes) -> Any:
         with HomeClientScope(self._client):

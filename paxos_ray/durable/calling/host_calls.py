@@ -7,7 +7,7 @@ only in a response, so the caller keeps a request open to every host that owes i
 
 Requests and responses can be lost, and slots can move. Recovery is always the same: all of the
 slot's unanswered calls are resent to its current owner. Sequence numbers let the host run each call
-only once. See `streams`.
+only once. See `streams`, and `data.pieces` for large arguments and replies.
 
 Like `pending_calls`, which uses it, this module performs no I/O and never reads a clock.
 """
@@ -22,6 +22,15 @@ from typing import Any, Final, NamedTuple
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.call import Call
 from paxos_ray.durable.calling.streams import CallStream, KnownHost, without_call
+from paxos_ray.durable.data import pieces
+from paxos_ray.durable.data.pieces import (
+    LARGE_ARGUMENTS,
+    LARGE_REPLY,
+    PIECE,
+    Piece,
+    Transfer,
+    announcement,
+)
 from paxos_ray.durable.data.protocol import (
     CONFIRM_BYTES,
     FIND_RUNS,
@@ -301,9 +310,11 @@ class HostCalls:
                 continue
             if number <= lost_until:
                 call.lost_hosts += 1
-            key = call.key
+            payload = call.payload
+            if len(payload) > pieces.MAX_WHOLE_BYTES:
+                payload = announcement(LARGE_ARGUMENTS, len(payload))
             rows.append(
-                (number, key, call.method, call.payload, call.lost_hosts, call.keyed, call.origin)
+                (number, call.key, call.method, payload, call.lost_hosts, call.keyed, call.origin)
             )
         calls = self._confirm(stream) + named(WireCall, rows)
         return SlotCalls(stream.slot, stream.mark, stream.last_message, calls)
@@ -466,6 +477,11 @@ class HostCalls:
             self._timeout_s = max(self._timeout_s / 2, REQUEST_TIMEOUT_S)
         answered = []
         for each in response.replies:
+            if each.number < 0 or each.reply.startswith(LARGE_REPLY):
+                whole = self._continue_transfer(host, each)
+                if whole is None:
+                    continue
+                each = whole
             call = self._take_call(each)
             if call is not None:
                 answered.append((call, each.reply))
@@ -488,6 +504,33 @@ class HostCalls:
             self._listener.deliver(call.response, reply)
         if response.session_has_ended:
             self.session_ended()
+
+    def _continue_transfer(self, host: KnownHost, reply: CallReply) -> CallReply | None:
+        """Handle an announcement or a piece. Returns the call's reply if it is now complete."""
+        stream = self.streams[reply.slot]
+        piece = Piece.unpack(reply.reply) if reply.number < 0 else None
+        number = reply.number if piece is None else piece.number
+        call = stream.calls.get(number)
+        if call is None or stream.host is not host:  # resending the call restarts the transfer
+            return None
+        host.silent_since = self._now
+        if piece is None:
+            if call.download is None or call.download.announced != reply.reply:
+                call.download = Transfer(number, reply.reply)
+            packed = call.download.request()
+        elif not piece.data:
+            call.is_uploaded = piece.is_last_of(call.payload)
+            packed = piece.cut_from(call.payload)
+        elif call.download is None or not call.download.add(piece):
+            return None
+        elif (whole := call.download.result()) is not None:
+            call.download = None
+            return CallReply(reply.slot, number, whole)
+        else:
+            packed = call.download.request()
+        part = SlotCalls(stream.slot, stream.mark, 0, [without_call(NOTE, PIECE, packed)])
+        self._parts.setdefault(host, []).append(part)
+        return None
 
     def _take_call(self, reply: CallReply) -> Call | None:
         """Remove and return the call that a reply belongs to, or None if already answered."""

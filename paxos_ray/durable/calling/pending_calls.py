@@ -23,6 +23,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.call import Call
 from paxos_ray.durable.calling.host_calls import HostCalls, Listener
 from paxos_ray.durable.calling.placeholders import kept_calls, posting
+from paxos_ray.durable.data import pieces
 from paxos_ray.durable.data.protocol import (
     BARRIER,
     FORCE_DELETE,
@@ -291,6 +292,12 @@ class PendingCalls:
         # If a message passed a call that stops others, that call would stop the message too. A
         # repeatable call could be resent under a new caller ID that the placeholder does not name.
         if any(call.method in STOPPING or call.response.may_repeat for call in calls.values()):
+            return None
+        # The actor would stop at the placeholder, for all of its callers, until an upload ends.
+        large = (
+            call for call in stream.calls.values() if len(call.payload) > pieces.MAX_WHOLE_BYTES
+        )
+        if not all(call.is_uploaded for call in large):
             return None
         # The placeholder names a barrier as the last call. The actual last call may be a query, and
         # a new host would find no record in the store that the query was answered.

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from paxos_ray.durable.data import pieces
 from paxos_ray.durable.data.protocol import BARRIER, Placeholder, WireCall
 from paxos_ray.machines.actors.calls import Change, Store, change_of
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER as LARGE_VALUE
@@ -34,8 +35,10 @@ def kept_calls(
     postings = {
         call.number: posting(group, call.key, Placeholder(caller, call.number, call))
         for call in calls
-        # Large arguments are stored only while their caller is alive.
-        if call.method != BARRIER and not call.payload.startswith(LARGE_VALUE)
+        if call.method != BARRIER
+        # Large arguments are available only while their caller is alive.
+        and len(call.payload) <= pieces.MAX_WHOLE_BYTES
+        and not call.payload.startswith(LARGE_VALUE)
     }
     count = backlog["waiting"] + backlog["dead"] + len(postings)
     size = backlog["bytes"] + sum(each.size for each in postings.values())

@@ -10,12 +10,12 @@ from paxos_ray.machines.classes.decorators import ARGUMENT_BYTES
 from paxos_ray.machines.classes.deployed_class import argument_size
 from paxos_ray.machines.classes.running_method import in_replicated_method, in_workflow
 from paxos_ray.machines.errors import InvalidArguments, TooLarge, format_error
-from paxos_ray.machines.pickling.by_value import Catalogue, pack, refuse_object_ref
+from paxos_ray.machines.pickling.by_value import Catalogue, LimitedBuffer, pack, refuse_object_ref
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 MESSAGE_BYTES = 4 * ARGUMENT_BYTES
-"""The size limit that applies separately to a call's arguments, its result and all it sends."""
+"""The size limit for a message and for all that a turn sends. Larger values bypass the log."""
 
 MAX_STATE_BYTES = 2 * MESSAGE_BYTES
 """The highest `state_bytes` that a group can have."""
@@ -61,20 +61,27 @@ def pack_arguments(
     known: Callable[[], Catalogue | None] = lambda: None,
     *,
     may_be_large: bool = False,
+    max_bytes: int | None = None,
 ) -> bytes:
     """Pickle the arguments for a call to an actor on the client's island.
 
     `known` returns the classes that the actor already has. Raises `InvalidArguments`, or `TooLarge`
-    unless `may_be_large` is set.
+    unless `may_be_large` is set. Objects are pickled only up to `max_bytes`, if it is given.
     """
     arguments = args, kwargs
+    buffer = None
     try:
         if not kwargs and ATOMS.issuperset(map(type, args)):
             payload = pickle.dumps(arguments, 5)
         else:
             with HomeClientScope(client):
-                payload = plain_pickle(arguments) or pack(arguments, known(), reduce_sent)
+                payload = plain_pickle(arguments) or b""
+                if not payload:
+                    buffer = None if max_bytes is None else LimitedBuffer(max_bytes)
+                    payload = pack(arguments, known(), reduce_sent, buffer)
     except Exception as error:
+        if max_bytes is not None and buffer is not None and buffer.is_exceeded:
+            raise too_large(f"the arguments of {method} have over", max_bytes, max_bytes) from None
         why = f"the arguments of {method} cannot be pickled: {format_error(error)}"
         raise InvalidArguments(why) from error
     size = argument_size(payload, args, kwargs)
@@ -85,7 +92,7 @@ def pack_arguments(
 
 def too_large(subject: str, size: int, limit: int = MESSAGE_BYTES) -> TooLarge:
     """Build the error for a value that exceeds `limit`. `subject` must end with a verb."""
-    return TooLarge(
-        f"{subject} {size:,} bytes, and the limit is {limit:,}: put large values into a "
-        "large_map, and pass their keys"
-    )
+    advice = "put large values into a large_map, and pass their keys"
+    if limit > MESSAGE_BYTES:
+        advice = "split the data, or write it to files and pass their paths"
+    return TooLarge(f"{subject} {size:,} bytes, and the limit is {limit:,}: {advice}")

@@ -16,7 +16,8 @@ large reply above the mark is confirmed individually, by an entry with its numbe
 A receipt is sent as a *note*: an entry in the list of calls that is addressed to the host instead
 of an actor. These notes are unrelated to the notes in a run's journal.
 
-See `calling.host_calls` for the caller's side and `host` for the rules.
+See `large_calls` for arguments and replies that are sent in pieces, `calling.host_calls` for the
+caller's side, and `host` for the rules.
 """
 
 import pickle
@@ -26,6 +27,8 @@ from itertools import islice
 from sys import maxsize
 from typing import Any, Final
 
+from paxos_ray.durable.data import pieces
+from paxos_ray.durable.data.pieces import LARGE_ARGUMENTS, PIECE, Piece
 from paxos_ray.durable.data.protocol import (
     CONFIRM_BYTES,
     FIND_RUNS,
@@ -41,12 +44,14 @@ from paxos_ray.durable.data.protocol import (
     SlotCalls,
     WireCall,
 )
+from paxos_ray.durable.host.large_calls import LargeCalls
 from paxos_ray.durable.host.slot_mail import SlotMail
 from paxos_ray.durable.host.slots import Blame, Caller, Slot, Stream, Turn
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.stopping import stop
 from paxos_ray.durable.host.turns.turn_kinds import TurnKind
 from paxos_ray.durable.host.turns.turns import MAX_REPLY_BYTES, Turns
+from paxos_ray.machines.actors.runs.values import PLACEHOLDER as LARGE_VALUE
 from paxos_ray.machines.actors.schema.answers import RepliesPage
 from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER, Receipt
 from paxos_ray.machines.actors.schema.rows import named
@@ -76,6 +81,7 @@ class Callers:
         self._marks_to_store: dict[Stream, None] = {}  # storing these may free replies
         self.to_notify: dict[Caller, None] = {}
         """The callers with pending updates. The next `flush` responds to them."""
+        self.large = LargeCalls(self._queue)
 
     @property
     def needs_ticks(self) -> bool:
@@ -111,6 +117,8 @@ class Callers:
         if not caller.has_ended:
             for part in request.parts:
                 self._take_calls(caller, part)
+        if caller in self.large.offers and self.large.review(caller):
+            self._turns.scheduler.review()  # the caller's postponed turns may run now
         if caller.replies or caller.moved or caller.has_ended:
             self.to_notify[caller] = None
 
@@ -152,7 +160,7 @@ class Callers:
             elif not call.key:  # not a call but a reply confirmation: see `WireCall`
                 stream.replies.pop(call.number, None)
             elif call.number in stream.replies:  # the first reply may have been lost
-                _add_reply(stream, call.number, stream.replies[call.number])
+                self._add_reply(stream, call.number, stream.replies[call.number])
             # Any other duplicate belongs to a call in progress, which will be answered later.
         if part.last_message > slot.cursor:
             self._mail.read_until(slot, part.last_message)
@@ -161,15 +169,17 @@ class Callers:
         self.admit(stream)
 
     def _take_note(self, stream: Stream, note: WireCall) -> None:
-        """Handle a receipt, or report which of the listed actors are occupied by runs."""
+        """Handle a receipt or a piece, or report which of the listed actors have runs."""
         if note.method == RECEIPT:
             _take_receipt(stream, Receipt.unpack(note.payload))
             self._marks_to_store[stream] = None
+        elif note.method == PIECE:
+            self.large.take_piece(stream, Piece.unpack(note.payload))
         elif note.method == FIND_RUNS:
             actors = map(stream.slot.actors.get, pickle.loads(note.payload))
             keys = [actor.key for actor in actors if actor and actor.run]
             if keys:
-                _add_reply(stream, NOTE, pickle.dumps(keys, 5))
+                self._queue(stream, NOTE, pickle.dumps(keys, 5))
 
     def admit(self, stream: Stream) -> None:
         """Pass a stream's next calls to their actors, unless the calls still have to wait."""
@@ -183,11 +193,17 @@ class Callers:
         if stream.next <= stream.receipt.last:  # calls covered by a receipt are never resent
             stream.next = stream.receipt.next_open(stream.next)
         while stream.next in stream.arrived:
-            call = stream.arrived.pop(stream.next)
+            call = stream.arrived[stream.next]
+            number, key, method, payload, lost_hosts, keyed, origin = call
+            if payload.startswith(LARGE_ARGUMENTS) and number not in stream.replies:
+                arguments = self.large.arguments_of(stream, call)
+                if arguments is None:
+                    break
+                payload = arguments
+            del stream.arrived[number]
             stream.next += 1
             if stream.next <= stream.receipt.last:
                 stream.next = stream.receipt.next_open(stream.next)
-            number, key, method, payload, lost_hosts, keyed, origin = call
             if not key:  # this entry only fills a gap in the sequence
                 continue
             stream.open += 1
@@ -217,10 +233,32 @@ class Callers:
         """
         stream.open -= 1
         _subtract_pending(stream, len(reply))
+        if self.large.lent:
+            reply = self.large.end_loan(stream, number, reply)
         if number > stream.mark:
             stream.replies[number] = reply
-            _add_reply(stream, number, reply)
-            self.to_notify[stream.caller] = None
+            if len(reply) <= pieces.MAX_WHOLE_BYTES and not reply.startswith(LARGE_VALUE):
+                self._queue(stream, number, reply)  # saves most calls a function call
+            else:
+                self._add_reply(stream, number, reply)
+
+    def _add_reply(self, stream: Stream, number: int, reply: bytes) -> None:
+        """Queue a reply from a stream's `replies`, or its announcement if it is large."""
+        if reply.startswith(LARGE_VALUE):
+            self.large.read(stream, number, partial(self._add_reply, stream, number))
+        elif len(reply) > pieces.MAX_WHOLE_BYTES:
+            self.large.offer(stream, number)
+        else:
+            self._queue(stream, number, reply)
+
+    def _queue(self, stream: Stream, number: int, reply: bytes) -> None:
+        """Queue a reply for sending, unless it is already queued."""
+        caller = stream.caller
+        name = (stream.slot.index, number)
+        if name not in caller.replies:
+            caller.replies[name] = reply
+            caller.reply_bytes += len(reply)
+        self.to_notify[caller] = None
 
     def on_ended(self, ids: Iterable[str]) -> None:
         """Notify callers that their sessions have ended, and reject subsequent calls from them."""
@@ -234,6 +272,7 @@ class Callers:
         """Tell a forgotten slot's callers to resend their calls to the next owner."""
         for stream in slot.streams.values():
             _subtract_pending(stream, stream.pending_bytes)
+            self.large.forget(stream)
             stream.caller.moved.append(slot.index)
             self.to_notify[stream.caller] = None
 
@@ -283,6 +322,7 @@ class Callers:
         self._first_serial = max(self._first_serial, caller.serial + 1)
         for stream in streams:
             stream.arrived.clear()
+            self.large.forget(stream)
             del stream.slot.streams[caller.id]
 
     # -- replies in the store -----------------------------------------------------------------
@@ -336,15 +376,6 @@ class Callers:
             # Another commit would delay the release of a draining slot.
             if frees_replies and not (stream.slot.forgotten or stream.slot.draining):
                 self._store.batch(stream.slot).replies.setdefault(stream, {})  # a row with the mark
-
-
-def _add_reply(stream: Stream, number: int, reply: bytes) -> None:
-    """Queue a reply for sending, unless it is already queued."""
-    caller = stream.caller
-    name = (stream.slot.index, number)
-    if name not in caller.replies:
-        caller.replies[name] = reply
-        caller.reply_bytes += len(reply)
 
 
 def _subtract_pending(stream: Stream, size: int) -> None:

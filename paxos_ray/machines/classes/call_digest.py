@@ -10,12 +10,14 @@ share a form. See `is_same_call`. Most calls have one. The others are:
   differ for equal values, so the second form hashes its content.
 * A call with a function, or with a value that has a `portable_reduction`, such as a path. Releases
   up to 0.18 hashed whatever their Python made of it. See `CallForms`.
+* A durable actor's call with large arguments. See `large_call_digest`.
 """
 
 import builtins
+import sys
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache, reduce
-from hashlib import blake2b
+from hashlib import blake2b, sha256
 from inspect import Parameter
 from operator import getitem, or_
 from pathlib import PurePath
@@ -32,6 +34,7 @@ from paxos_ray.machines.pickling.array_contents import (
     is_frame,
     is_table,
     table_content,
+    tensor_content,
 )
 from paxos_ray.machines.pickling.portable_reductions import (
     URLS,
@@ -49,6 +52,8 @@ Parameters = tuple[list[str], dict[str, Any]]
 
 MAPPINGS: Final = dict, getattr(builtins, "frozendict", dict)
 """The built-in mappings, whose order does not count. Python 3.15 adds the second."""
+
+_QUICK_BYTES: Final = 64 << 10  # the size from which `quick_digest` hashes a buffer differently
 
 
 class CallForms(NamedTuple):
@@ -118,6 +123,34 @@ def call_digest(
         others = (portable, *earlier) if is_portable else earlier
         forms += [form for form in dict.fromkeys(others) if form not in forms]
     return b"".join(forms if is_portable else forms[:2])
+
+
+def large_call_digest(
+    method: str,
+    parameters: Parameters,
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    level: int,
+    is_repeat: bool,
+    *,
+    has_all_forms: bool,
+) -> bytes:
+    """Return a call's `quick_digest`, after the forms of `call_digest` if `has_all_forms` is set.
+
+    Use it only for calls that no release before `Feature.LARGE_CALLS` accepted.
+    """
+    others = b""
+    if has_all_forms:
+        others = call_digest(method, parameters, args, kwargs, level, is_repeat)
+    return others + quick_digest((method, _named(parameters, args, kwargs)))
+
+
+def quick_digest(value: object) -> bytes:
+    """Return a digest like the portable form, but hash tensors and large buffers in place.
+
+    It uses SHA-256 for them, for which most processors have instructions.
+    """
+    return _digest_with(_QuickReader, value)
 
 
 def step_digests(
@@ -296,6 +329,29 @@ class _PortableReader(_Python311Reader):
 
 
 _text_of = lru_cache(maxsize=1024)(text_of)
+
+
+class _QuickReader(_PortableReader):
+    def of(self, value: Any) -> bytes:
+        if type(value) in (bytes, bytearray) and len(value) >= _QUICK_BYTES:
+            return b"B" + self.of(type(value)) + _hash_in_place(value)
+        return super().of(value)
+
+    def _object(self, value: Any) -> bytes:
+        is_array = type(value) is getattr(sys.modules.get("numpy"), "ndarray", None)
+        if is_array and value.nbytes >= _QUICK_BYTES and not value.dtype.hasobject:
+            items = _hash_in_place(value.ravel().view("u1"))
+            return b"M" + self.of((value.dtype, value.shape, items))
+        return super()._object(value)
+
+    def _tensor(self, value: Any) -> bytes | None:
+        if (content := tensor_content(value, _hash_in_place)) is None:
+            return None
+        return b"T" + self.of((type(value), content)) + self._state(vars(value))
+
+
+def _hash_in_place(buffer: Any) -> bytes:
+    return sha256(buffer).digest()
 
 
 class _EqualityReader(_PortableReader):

@@ -7,6 +7,7 @@ what these functions return.
 
 import sys
 from array import array
+from collections.abc import Callable
 from ctypes import c_char
 from hashlib import blake2b
 from typing import Any, Final
@@ -30,10 +31,11 @@ def is_table(value: Any) -> bool:
     return any(is_instance(value, module, name) for module, name in _TABLES)
 
 
-def tensor_content(value: Any) -> list[Any] | None:
+def tensor_content(value: Any, digest: Callable[[Any], bytes] | None = None) -> list[Any] | None:
     """Return a tensor's contents, independent of its device and strides.
 
-    Returns None for other values and for tensors that have no data of their own.
+    Returns None for other values and for tensors that have no data of their own. `digest` replaces
+    the default hash of the tensor's memory.
     """
     if not is_instance(value, "torch", "Tensor"):
         return None
@@ -42,13 +44,13 @@ def tensor_content(value: Any) -> list[Any] | None:
     if is_wrapper or torch.nn.parameter.is_lazy(value) or value.is_meta:
         return None
     tensor = value.detach()
-    items = _tensor_items(tensor.cpu(), torch)
+    items = _tensor_items(tensor.cpu(), torch, digest or _digest)
     return [str(tensor.dtype), str(tensor.layout), value.requires_grad, items]
 
 
-def _tensor_items(tensor: Any, torch: Any) -> list[Any]:
+def _tensor_items(tensor: Any, torch: Any, digest: Callable[[Any], bytes]) -> list[Any]:
     if tensor.is_nested:
-        return [_tensor_items(each, torch) for each in tensor.unbind()]
+        return [_tensor_items(each, torch, digest) for each in tensor.unbind()]
     if tensor.is_quantized:
         tensor = tensor.dequantize()
     elif tensor.is_mkldnn:
@@ -56,11 +58,11 @@ def _tensor_items(tensor: Any, torch: Any) -> list[Any]:
     elif tensor.layout != torch.strided:
         sparse = tensor.to_sparse_coo().coalesce()
         parts = sparse.indices(), sparse.values()
-        return [tuple(tensor.shape), *(_tensor_items(each, torch) for each in parts)]
+        return [tuple(tensor.shape), *(_tensor_items(each, torch, digest) for each in parts)]
     dense = tensor.resolve_conj().resolve_neg().contiguous()
     # NumPy may not be installed, and it does not support some types, such as bfloat16.
     memory = (c_char * (dense.numel() * dense.element_size())).from_address(dense.data_ptr())
-    return [tuple(dense.shape), _digest(memory)]
+    return [tuple(dense.shape), digest(memory)]
 
 
 def table_content(value: Any) -> list[Any]:

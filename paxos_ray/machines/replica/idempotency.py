@@ -16,6 +16,8 @@
 7. An erased actor's key keeps its expiration time but loses its digest and result. A later call
    with that key fails with `ActorErased`.
 8. The automatic keys of methods are stored here too, but follow the rules in `turn_keys`.
+9. An actor's large result is a large value, which counts toward the quota but not toward
+   `CAPACITY_BYTES`. See `actors.runs.large_replies`.
 
 The operation is `(object, KEYED, (key, ttl_ms, digest, method, *arguments))`.
 """
@@ -29,6 +31,8 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.actors.holdings import Holdings
+from paxos_ray.machines.actors.runs.large_replies import LargeReplies, key_of_result
+from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED, alias_of, is_hashed
 from paxos_ray.machines.actors.schema.holders import RESULT_GONE, holder_in
 from paxos_ray.machines.actors.schema.signal_rows import signalled_run
@@ -101,7 +105,7 @@ class IdempotencyKeys:
 
     __slots__ = (
         *("_calls", "_results", "extension_ms", "holdings", "is_island_stored", "next_expiry"),
-        "retired",
+        *("large", "retired"),
     )
 
     def __init__(self, place: TablePlace | None = None) -> None:
@@ -120,6 +124,8 @@ class IdempotencyKeys:
         """See `TurnKeys.extension_ms`."""
         self.holdings = Holdings()
         """The keys of steps, by holder, object and key. They are not part of `snapshot`."""
+        self.large = LargeReplies({})
+        """The values of large results. `MessageRouter` replaces it."""
         self.retired = RetiredKeys(at("successors"))
         """The keys of retired objects. They are not part of `snapshot`."""
         self.is_island_stored = False
@@ -256,6 +262,8 @@ class IdempotencyKeys:
         result_digest = blake2b(result, digest_size=16).digest()
         packed = pickle.dumps(result, protocol=5)
         self.add(name, key, (until, digest, result_digest, len(result)), packed)
+        if result.startswith(PLACEHOLDER):
+            self.large.keep(key_of_result(name, key), result)
 
     def digest(self, name: str, key: str) -> bytes:
         """Return the digest of a key's call, or empty bytes if the key is not stored."""
@@ -286,6 +294,7 @@ class IdempotencyKeys:
         size = KEY_BYTES + len(name) + len(key)
         self._calls.put((name, key), _Call(call.until, RESULT_ERASED, b"", size))
         self._results.put((call.until, name, key), _Result(_NO_RESULT))
+        self.large.drop(key_of_result(name, key))
         return True
 
     def store_erased(self, name: str, key: str, until: int, holder: str) -> None:
@@ -334,14 +343,15 @@ class IdempotencyKeys:
         call = self._find(name, key)
         if call is None:
             return
-        if call.size > _GUARD_BYTES:
+        has_value = self.large.is_used and self.large.has(key_of_result(name, key))
+        if call.size > _GUARD_BYTES or has_value:
             self.store(name, key, stamp + GUARD_MS, RESULT_GONE, result=b"")
         else:
             self._set_expiry(name, key, call, stamp + GUARD_MS)
 
     def _set_expiry(self, name: str, key: str, call: _Call, until: int) -> None:
         packed = self._results[call.until, name, key].packed
-        self._remove(call.until, name, key)
+        self._remove(call.until, name, key, keeps_value=True)
         result_size = call.size - KEY_BYTES - len(name) - len(key)
         self.add(name, key, (until, call.digest, call.result_digest, result_size), packed)
 
@@ -410,7 +420,9 @@ class IdempotencyKeys:
             raise ValueError("idempotency keys and their results differ in number")
         self.next_expiry = -inf
 
-    def _remove(self, until: int, name: str, key: str) -> None:
+    def _remove(self, until: int, name: str, key: str, keeps_value: bool = False) -> None:
+        if self.large.is_used and not keeps_value:
+            self.large.drop(key_of_result(name, key))
         self._results.pop((until, name, key))
         self._calls.pop((name, key))
         if until == _RETAINED:

@@ -18,6 +18,7 @@ MAX_LISTED: Final = 100
 
 KEYS: Final = "(idempotency keys)"
 MESSAGES: Final = "(messages to objects)"
+REPLIES: Final = "(large results)"
 """These parts of the state are listed like objects."""
 
 _OBJECT_BYTES: Final = 500  # the size of an empty object
@@ -64,9 +65,10 @@ class StateMeter:
                 self._ranked = _largest(self._ranked + batch)
                 yield
         keys, messages = self._objects.keys.size_bytes, self._objects.messages.waiting.size_bytes
-        before, self.total = self.total, self._sum + keys + messages
+        replies = self._objects.keys.large.size_bytes
+        before, self.total = self.total, self._sum + keys + messages + replies
         self.growth = 0 if before is None else self.total - before
-        listed = _largest([*self._ranked, (KEYS, keys), (MESSAGES, messages)])
+        listed = _largest([*self._ranked, (KEYS, keys), (MESSAGES, messages), (REPLIES, replies)])
         self.largest = {name: size for name, size in listed if size}
 
     def _weighing(self, name: str) -> Weighing:

@@ -8,7 +8,7 @@ session ends.
 
 from collections.abc import Iterator
 from sys import maxsize
-from typing import Any
+from typing import Any, Protocol
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER, Receipt
@@ -24,15 +24,29 @@ ReplyKey = tuple[str, int, int]
 _TRIVIAL_REPLY_BYTES = 4  # a pickled None or bool
 
 
+class ReplyValues(Protocol):
+    """Retains the values of large replies. `runs.large_replies` documents the members."""
+
+    # ruff: noqa: D102
+    placeholder: bytes
+    is_used: bool
+
+    def keep_reply(self, caller: str, slot: int, last: int, number: int, reply: bytes) -> None: ...
+    def drop_replies(self, caller: str, *numbers: int) -> None: ...
+    def drop_confirmed(self, caller: str, slot: int, mark: int) -> None: ...
+
+
 class ActorCallers:
     """The callers with open sessions. Supports `id in callers`."""
 
-    __slots__ = ("_marks", "_replies", "_sessions", "by_session", "erased_slots")
+    __slots__ = ("_marks", "_replies", "_sessions", "by_session", "erased_slots", "large")
 
     def __init__(self, tables: Tables) -> None:
         self.by_session = BySession()
         self.erased_slots: dict[int, Position] = {}
         """Each slot's latest erasure that this replica applied. It is not part of the state."""
+        self.large: ReplyValues | None = None
+        """Set when the store joins a replica."""
         self._sessions: dict[str, tuple[int, ...]] = {}  # keyed by caller
         self._marks = tables.marks
         self._replies = tables.replies
@@ -54,7 +68,17 @@ class ActorCallers:
             del self._sessions[caller]
             self._marks.clear(*span(caller))
             self._replies.clear(*span(caller))
+            self._drop_values(caller)
         return callers
+
+    def retire(self) -> None:
+        """Drop the values of all replies, because the store is about to be retired."""
+        for caller in sorted(self._sessions):
+            self._drop_values(caller)
+
+    def _drop_values(self, caller: str, *numbers: int) -> None:
+        if self.large is not None and self.large.is_used:
+            self.large.drop_replies(caller, *numbers)
 
     def mark(self, caller: str, slot: int) -> int:
         """Return the call number up to which a caller has acknowledged a slot's replies."""
@@ -70,10 +94,16 @@ class ActorCallers:
             # The mark takes the place of the confirmed replies: rule "low-water mark".
             self._marks.put((caller, slot), (row.mark,))
             self._replies.clear((caller, slot, 0), (caller, slot, row.mark + 1))
+            if self.large is not None and self.large.is_used:
+                self.large.drop_confirmed(caller, slot, row.mark)
         if RECEIPT_NUMBER in row.numbers:
             self._store_with_receipt(row)
         elif row.numbers:
-            self._replies.put((caller, slot, max(row.numbers)), (row.numbers, row.replies))
+            key = caller, slot, max(row.numbers)
+            self._replies.put(key, (row.numbers, row.replies))
+            for number, reply in zip(row.numbers, row.replies, strict=False):
+                if self.large is not None and reply.startswith(self.large.placeholder):
+                    self.large.keep_reply(*key, number, reply)
 
     def _store_with_receipt(self, row: RepliesRow) -> None:
         """Store a receipt in place of the replies that it covers (rule "receipts").
@@ -89,6 +119,7 @@ class ActorCallers:
         rows = self._replies.items((caller, slot, 0), (caller, slot, RECEIPT_NUMBER))
         for key in [key for key, stored in rows if all(map(receipt.covers, stored.numbers))]:
             self._replies.pop(key)
+            self._drop_values(*key)
         self._replies.put((caller, slot, RECEIPT_NUMBER), ((RECEIPT_NUMBER,), (packed,)))
 
     def replies(self, caller: str, slot: int, after: int) -> Iterator[StoredReplies]:
