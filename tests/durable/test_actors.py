@@ -76,7 +76,7 @@ class Cart:
         self.items.append("lost")
         if how == "state":
             self.lock = threading.Lock()
-        return {"result": threading.Lock(), "large": bytes(5 << 20)}.get(how)
+        return {"result": threading.Lock()}.get(how)
 
     def leave(self) -> int:
         context().delete()
@@ -232,9 +232,8 @@ def test_calls_that_cannot_be_stored_are_undone(island: LocalIsland) -> None:
     for call, argument, error, advice in (
         (ann.spoil, "state", paxos_ray.CannotSnapshot, r"`self\.lock`.*transient"),
         (ann.spoil, "result", paxos_ray.OperationFailed, "result cannot be pickled"),
-        (ann.spoil, "large", paxos_ray.TooLarge, "large_map"),
         (ann.add, bytes(1000), paxos_ray.TooLarge, "state_bytes"),
-        (ann.add, bytes(5 << 20), paxos_ray.TooLarge, "arguments of add"),
+        (ann.add.send, bytes(5 << 20), paxos_ray.TooLarge, "arguments of add"),
         (ann.add, threading.Lock(), paxos_ray.InvalidArguments, "cannot be pickled"),
     ):
         with pytest.raises(error, match=advice):

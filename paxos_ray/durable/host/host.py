@@ -132,6 +132,7 @@ class Host:
         self.awaited = AwaitedActors(self.turns, store)
         self._mail = SlotMail(self.turns, store, self._after_mail)
         self._callers = Callers(self.slots, self.turns, store, self._mail)
+        self.large_calls = self._callers.large
         self._ownership = Ownership(
             id,
             self.slots,

@@ -23,11 +23,13 @@ from typing import Any
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope, IslandId, OwnIslands
 from paxos_ray.client.repeats import Repeat, repeats
+from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.calling.call_keys import MethodKeys
 from paxos_ray.durable.calling.large_values import with_patience
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
+from paxos_ray.durable.data import pieces
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.equal_schedules import StoredSchedules
 from paxos_ray.durable.data.invocation import Invocation
@@ -140,6 +142,8 @@ class Runner:
         self.max_waiting = deployment["max_waiting"]
         self.host = ""
         """The ID of the host, or empty if the turns are not committed."""
+        self.lend_reply: Callable[[Turn, bytes], bytes] = lambda turn, reply: reply
+        """Returns what to commit for a large reply. A host sets it to `ReplyValues.lend`."""
         self.now_ms = client.link.hosts.now_ms
 
         self._notices = notices(client, name, self.version)
@@ -322,8 +326,7 @@ class Runner:
         try:
             reply = plain_pickle(result)
             if reply is None:
-                # Pickling a collection loads it, and it can be arbitrarily large.
-                buffer = LimitedBuffer(limit) if current_collections.get().known else None
+                buffer = LimitedBuffer(limit)  # an array or a collection can be arbitrarily large
                 with HomeClientScope(self._client):
                     reply = pack(result, reduce=self._reduce_result, buffer=buffer)
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
@@ -357,6 +360,8 @@ class Runner:
             if instance.object is None and not turn.actor.state:
                 raise UnknownActor(f"{self.name!r} have no actor with this key")
         if turn.kind in STARTS:  # the method is called by the run's first activation
+            if turn.is_call and len(turn.payload) > pieces.MAX_WHOLE_BYTES:
+                raise TooLarge(f"{method} is now a workflow: pass large arguments to its start")
             if not turn.is_retry:
                 check_arguments(function, args, kwargs)
             function = _nothing
@@ -388,7 +393,14 @@ class Runner:
         if (keys := context._keys) and keys.may_repeat:  # noqa: SLF001 - internal API
             method_calls.check_cleanups(self._client, self.name, turn, keys)
         has_reply = result is not None and turn.kind in CALLS
-        reply = self.pack_result(result) if has_reply else NO_RESULT
+        may_be_large = has_reply and self._client.level >= Feature.LARGE_CALLS
+        limit = large_values.LARGE_BYTES if may_be_large else MESSAGE_BYTES
+        reply = self.pack_result(result, limit) if has_reply else NO_RESULT
+        if len(reply) > pieces.MAX_WHOLE_BYTES:
+            # A query is committed if it creates or migrates its actor, or else as `Turns.end` says.
+            is_query = before_query is not None and instance.is_stored
+            if not (turn.actor.is_copy or (is_query and not (turn.keyed or turn.blame.counted))):
+                reply = self.lend_reply(turn, reply)
         if context._deletes_actor:
             turn.instance = None
             return Outcome(reply, state=b"", messages=context._sent_messages)

@@ -40,6 +40,7 @@ from paxos_ray.durable.runtime.detached.process_waits import (
 )
 from paxos_ray.durable.runtime.diagnostics.watched_activations import WatchedActivations
 from paxos_ray.durable.runtime.import_waits import ImportWaits, untimed
+from paxos_ray.durable.runtime.large_replies import ReplyValues
 from paxos_ray.durable.runtime.observability.failure_log import FailureLog
 from paxos_ray.durable.runtime.observability.log_records import add_attributes
 from paxos_ray.durable.runtime.observability.monitor import activity_of
@@ -152,6 +153,7 @@ class HostService:
         port = ClientPort(client, self._wake.from_loop, self._lock)
         self.failure_log = FailureLog(name)
         self.host = Host(name, id, port, settings, self._hosted_code())
+        self._replies = ReplyValues(client, self.host.large_calls, self._lock, self._wake)
         stop = stop_of(client)
         self._guard: StopGuard | None = None
         if stop is not None:
@@ -352,7 +354,11 @@ class HostService:
         callbacks = self.full, self._on_failed_migration, self._read_items
         runner = Runner(self._client, self._name, deployment, *callbacks)
         runner.host = self._id
+        runner.lend_reply = self._lend_reply
         return runner
+
+    def _lend_reply(self, turn: Turn, reply: bytes) -> bytes:
+        return self._replies.lend(turn, reply)
 
     def _hosted_code(self) -> HostedCode:
         functions = self._runner.functions

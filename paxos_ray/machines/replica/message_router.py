@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from paxos_ray.core.position import Position
+from paxos_ray.machines.actors.runs.large_replies import LargeReplies
 from paxos_ray.machines.actors.runs.values import RunValues
 from paxos_ray.machines.actors.schema.erasure_rows import (
     ErasureCursor,
@@ -60,7 +61,7 @@ class MessageRouter:
     __slots__ = (
         *("_alarms", "_keys", "clock", "extra_calls", "is_held", "quota", "sent", "stores"),
         *("erased_at", "erased_stamp", "latest_key", "needs_audit", "uploads", "values", "waiting"),
-        "turn_keys",
+        *("large_replies", "turn_keys"),
     )
 
     def __init__(
@@ -81,6 +82,7 @@ class MessageRouter:
         self.stores: dict[str, ActorStore] = {}
         self.turn_keys = TurnKeys(keys, objects, self.stores, self.is_open)
         keys.extension_ms = self.turn_keys.extension_ms
+        self.large_replies = keys.large = LargeReplies(objects)
         self.uploads = Uploads()
         self.values = RunValues(objects)
         self.waiting = ObjectMessages()
@@ -99,6 +101,7 @@ class MessageRouter:
         """
         if (store := self.stores.get(name)) is not None:
             store.pass_on_orders()
+            store.callers.retire()
             self.release(context, store.holder)
             self.values.drop(context, store.holder)
 

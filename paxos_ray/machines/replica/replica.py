@@ -557,6 +557,7 @@ class Replica:
             if "retired keys" in snapshot:
                 restored._objects.keys.retired.load(snapshot["retired keys"])
             restored._objects.keys.is_island_stored = bool(snapshot.get("stored"))
+            restored._objects.keys.large.set_level(restored.level)
             stale = restored.applied < self.applied
         except (AttributeError, LookupError, TypeError, ValueError) as error:
             if isinstance(error, InvalidSnapshot):
@@ -640,6 +641,7 @@ class Replica:
             # than diverge.
             raise RuntimeError(_level_too_high(level))
         self.level = max(self.level, level)
+        self._objects.keys.large.set_level(self.level)
 
     def _govern(self, government: Government, contexts: HookContexts) -> None:
         before, acclimated = self._citizens, self._acclimated

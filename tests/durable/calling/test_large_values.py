@@ -303,7 +303,7 @@ def test_a_value_that_cannot_be_stored_fails_its_run(start, stores, keys, monkey
         ("child.start(large)", "a program or a step"),
         ("child.send(large)", "Use start"),
         ("await step(child.send, large)", "Use start"),
-        ("await step(context().actors['b'].add, large)", "large_map"),
+        ("await step(context().actors['b'].add.send, large)", "Call the method"),
         ("async def begin(): child.start(large)\nawait step(begin)", "to_thread"),
     ],
 )

@@ -420,7 +420,8 @@ def test_a_class_that_is_recreated_is_stored_once(chats, chat):
     assert size() == size() == size()
 
 
-def test_a_result_that_is_too_large_is_not_loaded_whole(island, chat, traffic):
+def test_a_result_that_is_too_large_is_not_loaded_whole(island, chat, traffic, monkeypatch):
+    monkeypatch.setattr("paxos_ray.durable.calling.large_values.LARGE_BYTES", 4 << 20)
     chat.do("")
     chat.do("self.users.update((n, bytes(2_000)) for n in range(6_000))")
     island.kill_hosts()

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Protocol
 
 from paxos_ray.core.position import Position
+from paxos_ray.machines.actors.runs.large_replies import LargeReplies
 from paxos_ray.machines.actors.runs.values import RunValues
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
 from paxos_ray.machines.actors.schema.family_rows import ParentId
@@ -50,6 +51,9 @@ class IslandServices(Protocol):
 
     is_held: bool
     """See `Replica.hold`."""
+
+    large_replies: LargeReplies
+    """The large values that stored replies keep."""
 
     latest_key: str
     """The idempotency key of the current call, if its context is `keyed`."""
