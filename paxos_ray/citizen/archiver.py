@@ -30,6 +30,7 @@ from paxos_ray.storage.copy_totals import StreamedPartsChecker, WrongTotals
 from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPart, CopyPosition
 from paxos_ray.wire.codec import seal_into
 from paxos_ray.wire.errors import IslandError, StorageError
+from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.urls import redact_text, redact_url
 
 log = logging.getLogger("paxos_ray")
@@ -167,11 +168,35 @@ class Archiver:
         problems = list(self._problems.values())
         if top is not None and top < applied and self._values.busy_s > MAX_VALUE_DELAY_S:
             problems.append("the log is waiting for a slow upload of large values")
+        if why := self._values.ahead_problem:
+            problems.append(redact_text(why, self._writer.url))
         return {
             "archived": top if self._has_state and self._has_values else None,
             "archive_lag_s": 0.0 if up_to_date else time.monotonic() - self._up_to_date_at,
             "archive_problem": "; ".join(dict.fromkeys(problems)) or None,
         }
+
+    @property
+    def needs_old_values(self) -> bool:
+        """Whether this citizen may still have to archive the large values of an earlier state.
+
+        The caller must hold the lock.
+        """
+        is_current = self._top is not None and self._has_values
+        return not is_current and self._is_on_duty()
+
+    def archive_value(self, content: Content) -> bool:
+        """See `ValueArchiver.write_ahead`. Returns False if this citizen is not on duty.
+
+        The values that the state already refers to go first, or steady updates would keep a new
+        archive from ever being complete. The caller must not hold the lock.
+        """
+        with self._lock:
+            if self._stopped.is_set() or not self._is_on_duty() or self.needs_old_values:
+                return False
+        with suppress(RuntimeError):  # no thread can start
+            return self._values.write_ahead(content, self._background)
+        return False
 
     def has_archived(self, position: Position) -> bool:
         """Return whether the archive no longer needs any entries up to `position`.

@@ -3,14 +3,15 @@
 # `ValueFiles` documents the methods.
 # ruff: noqa: D102
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
+from functools import partial
 from typing import Any
 
 import ray
 from ray.exceptions import RayError
 
 from paxos_ray.transport.large_values import put_piece
-from paxos_ray.wire.large_values import Content
+from paxos_ray.wire.large_values import Content, parts_of
 
 
 class ObjectStore:
@@ -47,6 +48,9 @@ class ObjectStore:
 
     def read(self, content: Content, number: int) -> bytes:
         return _get(self._values[content.id][number])
+
+    def read_parts(self, content: Content, spans: Iterable[tuple[int, int]]) -> list[bytes]:
+        return parts_of(content, spans, partial(self.read, content))
 
     def use_spare(self, id: str) -> bool:
         return False

@@ -12,6 +12,7 @@ from paxos_ray.citizen.kept_level import keep_level
 from paxos_ray.storage.page_source import PageRequest
 from paxos_ray.storage.state_copy import CopyPart, CopyPosition
 from paxos_ray.wire import requests
+from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.requests import Handler, RowsAnswer
 
 
@@ -39,6 +40,13 @@ def citizen_handlers(citizen: Citizen) -> list[Handler]:
         unwritten = snapshots.write_erasure(request.awaited)
         return None if unwritten is None else tuple(unwritten)
 
+    def archive_value(request: requests.ArchiveValue) -> str:
+        if citizen.archiver is None:
+            return request.NO_ARCHIVE
+        is_archived = citizen.archiver.archive_value(Content(*request.content))
+        return request.ARCHIVED if is_archived else request.PENDING
+
+    values = citizen.large_values.store
     disk = None if citizen.persistence is None else citizen.persistence.disk
     return [
         requests.ReportStatus.handler(lambda request: status.report_status(request.with_digest)),
@@ -57,6 +65,10 @@ def citizen_handlers(citizen: Citizen) -> list[Handler]:
         requests.ReadRows.handler(read_rows),
         requests.ReadPages.handler(read_pages),
         requests.WriteErasure.handler(write_erasure),
+        requests.ReadValueParts.handler(
+            lambda request: values.parts(Content(*request.content), request.spans)
+        ),
+        requests.ArchiveValue.handler(archive_value),
         requests.KeepLevel.handler(lambda request: keep_level(citizen.state, disk, request.level)),
     ]
 

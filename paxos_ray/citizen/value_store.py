@@ -3,7 +3,7 @@
 Values are kept in Ray's object store, or in files if the island is stored. The map that refers to
 them is part of the replicated state. An unreferenced value is deleted, but not while it is in use:
 a client sends a value before writing the reference, and a value can be replaced while a client is
-reading it.
+reading it. Packs are the exception: see `freed_packs`.
 
 A copy counts only once it has been verified against its digest. Verification produces a checksum
 for each piece, which is checked on every read. A corrupt copy counts as missing, so the coordinator
@@ -45,6 +45,7 @@ class PieceStore(Protocol):
     def abandon(self, id: str) -> None: ...
     def stored(self, content: Content) -> Iterator[bytes]: ...
     def read(self, content: Content, number: int) -> bytes: ...
+    def read_parts(self, content: Content, spans: Iterable[tuple[int, int]]) -> list[bytes]: ...
     def use_spare(self, id: str) -> bool: ...
     def make_private(self, content: Content) -> None: ...
     def delete(self, id: str) -> None: ...
@@ -120,6 +121,25 @@ class LargeValues:
                 return piece
         self._verify(content, copy)
         return None
+
+    def parts(self, content: Content, spans: Iterable[tuple[int, int]]) -> list[bytes]:
+        """Return parts of a value by offset and length, or [] if it is incomplete or corrupt.
+
+        Unlike pieces, the parts are not checked for damage that occurred since the last scrub.
+        """
+        with suppress(*_UNREADABLE):
+            if self.has(content):
+                return self._pieces.read_parts(content, spans)
+        return []
+
+    def delete(self, id: str) -> None:
+        """Delete a value that will never be referenced again, even if it was used recently."""
+        if (copy := self._copies.get(id)) is not None:
+            with copy.lock:
+                self._abandon(id, copy)
+                self._pieces.delete(id)
+                copy.present, copy.checksums, copy.version = False, (), None
+                copy.used_at = -inf  # `lacking` forgets it
 
     def scrub(self, referenced: Iterable[Content]) -> None:
         """Verify any copies of these values that changed or were not verified recently."""

@@ -16,7 +16,7 @@ from paxos_ray.wire.calls import Call
 from paxos_ray.wire.environments import Environment, Origin, RuntimeEnv
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.messages import ReplicaRoster
-from paxos_ray.wire.requests import Request
+from paxos_ray.wire.requests import ArchiveValue, ReadValueParts, Request
 from paxos_ray.wire.signing import Credentials
 
 
@@ -121,6 +121,9 @@ class ValueStores(Protocol):
 
     def read(self, id: str, content: Content, number: int) -> RemoteCall:
         """Request a piece from a citizen. The result is None unless it has the whole value."""
+
+    def ask(self, id: str, request: ReadValueParts | ArchiveValue) -> RemoteCall:
+        """Send a request to a citizen."""
 
 
 class Environments(Protocol):

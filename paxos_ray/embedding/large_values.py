@@ -7,6 +7,7 @@ from paxos_ray.client.interfaces import RemoteCall, ValueStores
 from paxos_ray.local.server import IslandEndpoint
 from paxos_ray.wire import calls
 from paxos_ray.wire.large_values import Content
+from paxos_ray.wire.requests import ArchiveValue, ReadValueParts
 
 
 class CitizenValueStores(ValueStores):
@@ -33,3 +34,7 @@ class CitizenValueStores(ValueStores):
     @override
     def read(self, id: str, content: Content, number: int) -> RemoteCall:
         return self._server.call(*calls.read_piece(content, number))
+
+    @override
+    def ask(self, id: str, request: ReadValueParts | ArchiveValue) -> RemoteCall:
+        return self._server.call(*calls.request(*request.plain()))

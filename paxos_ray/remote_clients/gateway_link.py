@@ -17,6 +17,7 @@ from paxos_ray.wire.calls import Call
 from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.messages import ReplicaRoster
+from paxos_ray.wire.requests import ArchiveValue, ReadValueParts
 
 MAX_UPLOADS = 8
 """How many pieces are sent at a time, which is half of what a gateway takes from one client.
@@ -79,6 +80,10 @@ class GatewayValueStores(ValueStores):
     @override
     def read(self, id: str, content: Content, number: int) -> RemoteCall:
         return self._proxy.start(Request.of(calls.read_piece(content, number), id))
+
+    @override
+    def ask(self, id: str, request: ReadValueParts | ArchiveValue) -> RemoteCall:
+        return self._proxy.start(Request.of(calls.request(*request.plain()), id))
 
     async def _upload(self, request: Request, futures: dict[str, Future[Any]]) -> None:
         try:

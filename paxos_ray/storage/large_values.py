@@ -13,7 +13,7 @@ import fcntl
 import os
 import shutil
 import time
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -157,9 +157,17 @@ class ValueFiles:
 
     def read(self, content: Content, number: int) -> bytes:
         """Read one piece of a complete value."""
+        (piece,) = self.read_parts(content, [(number * content.piece_bytes, content.piece_bytes)])
+        return piece
+
+    def read_parts(self, content: Content, spans: Iterable[tuple[int, int]]) -> list[bytes]:
+        """Read parts of a complete value, by offset and length."""
+        parts = []
         with (self._folder / content.id).open("rb") as file:
-            file.seek(number * content.piece_bytes)
-            return file.read(content.piece_bytes)
+            for offset, length in spans:
+                file.seek(offset)
+                parts.append(file.read(length))
+        return parts
 
     def use_spare(self, id: str) -> bool:
         """Replace the value's file with its next spare and return whether there was one."""

@@ -9,6 +9,7 @@ is a pickle, and the rest are the large parts that it refers to, which avoids co
 import pickle
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Any, NamedTuple, Self
 from urllib.parse import unquote
@@ -89,12 +90,16 @@ def split_key(key: str) -> tuple[str, str]:
 def format_keys(keys: Iterable[str], max_keys: int = 100) -> str:
     """Format the first `max_keys` of these `REFERENCES_MAP` keys for a user-facing message."""
     ordered = sorted(keys)
-    named = [
-        f"{key!r} of large map {name!r}" if name else "a value of a workflow's run"
-        for name, key in map(split_key, ordered[:max_keys])
-    ]
+    named = map(_describe_key, ordered[:max_keys])
     more = f" and {len(ordered) - max_keys:,} more" if len(ordered) > max_keys else ""
     return ", ".join(named) + more
+
+
+def _describe_key(key: str) -> str:
+    if key.startswith(run_values.PACKS):
+        return "items or arrays of a durable actor"
+    name, map_key = split_key(key)
+    return f"{map_key!r} of large map {name!r}" if name else "a value of a workflow's run"
 
 
 def by_content(references: Iterable[tuple[str, Any]]) -> dict[Content, list[str]]:
@@ -106,7 +111,31 @@ def by_content(references: Iterable[tuple[str, Any]]) -> dict[Content, list[str]
     return keys
 
 
-class PackedValue:
+class JoinedValue:
+    """A value whose bytes are the concatenation of `parts`, which are not copied."""
+
+    def __init__(self, parts: Sequence[bytes | memoryview], piece_bytes: int = PIECE_BYTES) -> None:
+        self._parts = list(map(memoryview, parts))
+        size = sum(part.nbytes for part in self._parts)
+        self.content = Content(digest_of(self._parts), size, piece_bytes)
+
+    def pieces(self) -> Iterator[bytes]:
+        """Yield the pieces in order."""
+        size = self.content.piece_bytes
+        piece, free = [], size
+        for part in self._parts:
+            while part.nbytes:
+                piece.append(part[:free])
+                free -= piece[-1].nbytes
+                part = part[piece[-1].nbytes :]
+                if not free:
+                    yield b"".join(piece)
+                    piece, free = [], size
+        if piece:
+            yield b"".join(piece)
+
+
+class PackedValue(JoinedValue):
     """A serialized value.
 
     Large parts are not copied, so the value must not be modified while this object is in use.
@@ -130,26 +159,10 @@ class PackedValue:
         self.pickle: bytes = pack_in_parts(value, in_band)
         buffers = [memoryview(self.pickle), *out_of_band]
         head = struct.pack(f">{len(buffers) + 1}Q", len(buffers), *(b.nbytes for b in buffers))
-        self._parts: list[memoryview] = []
+        parts: list[memoryview] = []
         for part in (memoryview(head), *buffers):
-            self._parts += [part, memoryview(bytes(-part.nbytes % _ALIGNMENT))]
-        size = sum(part.nbytes for part in self._parts)
-        self.content = Content(digest_of(self._parts), size, piece_bytes)
-
-    def pieces(self) -> Iterator[bytes]:
-        """Yield the pieces in order."""
-        size = self.content.piece_bytes
-        piece, free = [], size
-        for part in self._parts:
-            while part.nbytes:
-                piece.append(part[:free])
-                free -= piece[-1].nbytes
-                part = part[piece[-1].nbytes :]
-                if not free:
-                    yield b"".join(piece)
-                    piece, free = [], size
-        if piece:
-            yield b"".join(piece)
+            parts += [part, memoryview(bytes(-part.nbytes % _ALIGNMENT))]
+        super().__init__(parts, piece_bytes)
 
 
 def unpack_value(content: bytearray, loads: Callable[..., Any] = pickle.loads) -> Any:
@@ -162,6 +175,20 @@ def unpack_value(content: bytearray, loads: Callable[..., Any] = pickle.loads) -
         buffers.append(view[offset : offset + size])
         offset = _aligned(offset + size)
     return loads(buffers[0], buffers=buffers[1:])
+
+
+def parts_of(
+    content: Content, spans: Iterable[tuple[int, int]], read: Callable[[int], bytes]
+) -> list[bytes]:
+    """Return a value's parts by offset and length. `read` returns the piece with a number."""
+    read = lru_cache(maxsize=1)(read)
+    size = content.piece_bytes
+    parts = []
+    for offset, length in spans:
+        starts = range(offset - offset % size, offset + length, size)
+        slices = (read(at // size)[max(offset - at, 0) : offset + length - at] for at in starts)
+        parts.append(b"".join(slices))
+    return parts
 
 
 def digest_of(parts: Iterator[bytes] | Sequence[bytes | memoryview]) -> str:

@@ -315,6 +315,29 @@ class WriteErasure(Request[tuple[Any, ...] | None], entry=CITIZEN_ENTRY, is_forw
     awaited: Position
 
 
+class ReadValueParts(Request[list[bytes]], entry=CITIZEN_SIDE_ENTRY, is_forwarded=True):
+    """Asks for parts of the large value with these `Content` fields, by offset and length.
+
+    The response is empty unless the citizen has the value. The caller must verify the parts.
+    """
+
+    content: tuple[Any, ...]
+    spans: tuple[tuple[int, int], ...]
+
+
+class ArchiveValue(Request[str], entry=CITIZEN_SIDE_ENTRY, is_forwarded=True):
+    """Asks the citizen to archive the large value with these `Content` fields, if it is on duty.
+
+    The value need not be referenced yet. Repeat the request while the response is `PENDING`.
+    """
+
+    ARCHIVED: ClassVar = "archived"
+    NO_ARCHIVE: ClassVar = "no archive"
+    PENDING: ClassVar = "pending"
+
+    content: tuple[Any, ...]
+
+
 class KeepLevel(Request[None], entry=CITIZEN_SIDE_ENTRY):
     """Asks the citizen to keep the island at this feature `level`, or to stop that if it is 0."""
 

@@ -29,6 +29,7 @@ from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.handles.large_map import PATIENCE_S
 from paxos_ray.machines.actors.calls import Change, Store, change_of
 from paxos_ray.machines.actors.runs.values import (
+    LENT,
     PLACEHOLDER,
     REFERENCES_MAP,
     key_of_value,
@@ -39,7 +40,7 @@ from paxos_ray.machines.errors import TooLarge
 from paxos_ray.machines.operations import Operation
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import OutcomeUnknown, StorageError, TimedOut, UpgradeNeeded, ValueLost
-from paxos_ray.wire.large_values import Content, PackedValue, unpack_value
+from paxos_ray.wire.large_values import Content, JoinedValue, PackedValue, unpack_value
 
 log = logging.getLogger("paxos_ray")
 
@@ -170,16 +171,28 @@ class Loan:
     If `run` is given, they keep the pickle for as long as the run retains it instead. `subject`
     describes the value in error messages. Can raise `TooLarge` or `StorageError`. An outage also
     raises an error, unless the loan is for a run or a step.
+
+    A `JoinedValue` must be unique, and is lent under its digest. `before_key` is called once the
+    voters have the value, and before the log mentions it.
     """
 
     def __init__(
-        self, client: Client, pickled: bytes, subject: str, run: RunName | None = None
+        self,
+        client: Client,
+        value: bytes | JoinedValue,
+        subject: str,
+        run: RunName | None = None,
+        before_key: Callable[[Content], object] = bool,
     ) -> None:
-        check_size(subject, len(pickled))
+        if isinstance(value, JoinedValue):
+            packed, size, name = value, value.content.size, value.content.id
+        else:
+            check_size(subject, len(value))
+            packed, size, name = PackedValue(pickle.PickleBuffer(value)), len(value), uuid4().hex
         self._client = client
-        self._key = key_of_value("lent", uuid4().hex)
+        self._before_key = before_key
+        self._key = key_of_value(LENT, name)
         self._deletion = REFERENCES_MAP, "map.delete", (self._key,)
-        packed = PackedValue(pickle.PickleBuffer(pickled))
         self.content = packed.content
         is_patient = run is not None or is_in_step()
         try:
@@ -187,7 +200,7 @@ class Loan:
                 while not with_patience(lambda: untraced(self._store, packed, run), is_patient):
                     blocking.sleep(_RETRY_DELAY_S)
         except StorageError as error:
-            why = f"{error.why}, so {subject} ({len(pickled):,} bytes) could not be stored"
+            why = f"{error.why}, so {subject} ({size:,} bytes) could not be stored"
             advice = "free up disk space, or delete runs or other values and wait a minute"
             raise StorageError(error.path, f"{why}: {advice}") from None
 
@@ -205,16 +218,17 @@ class Loan:
         else:
             response.when_done(lambda: self.end_with(response))
 
-    def _store(self, packed: PackedValue, run: RunName | None) -> bool:
+    def _store(self, packed: JoinedValue, run: RunName | None) -> bool:
         """Try to store the value. Returns whether its keys exist and the voters have it."""
         client = self._client
         stores = client.link.value_stores
         deadline = CallDeadline("storing a large value", None)
         if not send(stores, packed, deadline):
             if deadline.trouble:
-                log.warning("a run's value is not stored yet%s. Sending it again", deadline.trouble)
+                log.warning("a value is not stored yet%s. Sending it again", deadline.trouble)
             client.read((REFERENCES_MAP, "map.revision", ())).result()  # raises in an outage
             return False
+        self._before_key(self.content)
         # An archive copies a value when it sees this write.
         arguments = self._key, self.content.reference, None, True
         client.write((REFERENCES_MAP, "map.put", arguments)).result()

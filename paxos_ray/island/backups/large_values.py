@@ -12,6 +12,7 @@ import warnings
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
+from uuid import uuid4
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed
@@ -26,7 +27,9 @@ from paxos_ray.client.large_values import (
 )
 from paxos_ray.handles import large_map
 from paxos_ray.handles.large_map import referenced_values
+from paxos_ray.handles.objects import list_objects
 from paxos_ray.island.backups.state_copy import ANSWER_TIMEOUT_S
+from paxos_ray.machines.actors.runs.values import BACKUPS, PACKS, REFERENCES_MAP
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.backups.encryption import NO_KEYS, Encryption, PrivateKeys
 from paxos_ray.storage.backups.replacement import CLEANUP_TIMEOUT_S
@@ -52,6 +55,28 @@ PROLONG_INTERVAL_S = 10.0
 
 _TRANSFER_TIMEOUT_S = 600.0  # per value
 _RETRY_DELAY_S = 0.2  # before retrying unresponsive citizens
+
+
+@contextmanager
+def keeping_freed_packs(client: Client) -> Iterator[None]:
+    """Give freed packs the grace period of other values, which `retained` can then extend.
+
+    Does nothing if the island has no packs.
+    """
+    key = BACKUPS + uuid4().hex
+    has_packs = REFERENCES_MAP in list_objects(client) and (
+        client.read((REFERENCES_MAP, "map.count", (PACKS,))).result()
+    )
+    try:
+        if has_packs:
+            with suppress(PaxosError):  # an island that accepts no writes frees no packs
+                put = REFERENCES_MAP, "map.put", (key, None, None, True)
+                client.write(put).result(ANSWER_TIMEOUT_S)
+        yield
+    finally:
+        if has_packs:
+            with suppress(PaxosError):  # the key ends with the session
+                client.write((REFERENCES_MAP, "map.delete", (key,))).result(ANSWER_TIMEOUT_S)
 
 
 @contextmanager

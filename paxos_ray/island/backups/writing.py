@@ -17,6 +17,7 @@ from paxos_ray.handles.objects import list_objects
 from paxos_ray.island.backups.large_values import (
     FOLDER,
     deleting_values_on_error,
+    keeping_freed_packs,
     retained,
     save_values,
     warn_of_missing,
@@ -114,6 +115,7 @@ def _write_with_retries(
                 most_bytes, deadline.at = size, Deadline(timeout_s).at
 
         while True:
+            locks.enter_context(keeping_freed_packs(client))
             list_objects(client)  # a read, after which `seen` is past all acknowledged writes
             donor = find_donor(client, client.seen or NOTHING, deadline, damaged)
             try:

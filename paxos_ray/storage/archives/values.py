@@ -63,6 +63,13 @@ class ArchivedValues:
 
     def write(self, content: Content, source: PieceSource) -> bool:
         """Add a value if the source's copy is intact. Returns whether it is now archived."""
+        name = value_name(content.id, self._encryption)
+        if self.upload(content, source):
+            self._ids.add(name)
+        return name in self._ids
+
+    def upload(self, content: Content, source: PieceSource) -> bool:
+        """Like `write`, but thread-safe, because it does not update the listing."""
 
         def copied() -> Iterator[bytes]:
             for number in range(content.pieces):
@@ -76,8 +83,8 @@ class ArchivedValues:
             with writing_value(self._folder + name, self._encryption) as write:
                 if digest_of(copied()) != content.id:
                     raise _Incomplete
-            self._ids.add(name)
-        return name in self._ids
+            return True
+        return False
 
     def prune(self, referenced: Collection[str], earliest: datetime) -> None:
         """Mark unreferenced values as unused, and delete expired ones.

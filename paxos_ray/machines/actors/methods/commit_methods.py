@@ -37,6 +37,7 @@ from paxos_ray.machines.actors.schema.limit_rows import (
     PermitRow,
     Refusals,
 )
+from paxos_ray.machines.actors.schema.pack_rows import PACKED, pack_of
 from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER
 from paxos_ray.machines.actors.schema.rows import FAILED as ATTEMPT_FAILED
 from paxos_ray.machines.actors.schema.rows import (
@@ -151,6 +152,8 @@ class CommitMethods(ParentLinks, ReadChecks):
         accepted = {each.slot: None for each in named(SlotCommit, slots) if accept(host, each)}
         if accepted and reads:
             self._refuse_misread(named(SlotReads, reads), accepted)
+        if items:
+            self._refuse_missing_packs(context, items, accepted)
         rows = run_rows(runs) if runs else []
         if has_permits:
             asked = [row for row in named(PermitRow, permits) if row.slot in accepted]
@@ -204,8 +207,32 @@ class CommitMethods(ParentLinks, ReadChecks):
                 self._items.apply(row)
         if self._idle.is_active:
             self._idle.apply(context, commit)
-        result = CommitResult(list(accepted), ended, self.island.full(), list(overruled))
-        return plain_row(result) if overruled else unchecked(result[:-1])
+        sparse = self._with_sparse_packs(items) if self._tables.packs.content_bytes else []
+        result = CommitResult(list(accepted), ended, self.island.full(), list(overruled), sparse)
+        return unchecked(result[: None if sparse else -1 if overruled else -2])
+
+    # -- packs ----------------------------------------------------------------------------------
+
+    def _refuse_missing_packs(
+        self, context: Context, items: list[Plain[ItemsRow]], accepted: dict[int, None]
+    ) -> None:
+        """Remove slots from `accepted` if they point into a pack whose loan has ended.
+
+        The citizens may have deleted that pack (rule "lent packs").
+        """
+        adopted = set()
+        for row in named(ItemsRow, items):
+            if row.version == PACKED and row.slot in accepted:
+                digest = pack_of(row.items) if context.level >= Feature.PACKED_ITEMS else None
+                if digest is None or digest in adopted or not self.island.values.is_lent(digest):
+                    del accepted[row.slot]
+                    self._hosts.slots[row.slot].epoch += 1  # its later commits build on this one
+                adopted.add(digest)
+
+    def _with_sparse_packs(self, items: list[Plain[ItemsRow]]) -> list[tuple[int, str]]:
+        """Return the slot and key of each actor in `items` that has a sparse pack."""
+        actors = dict.fromkeys((row.slot, row.key) for row in named(ItemsRow, items))
+        return [(slot, key) for slot, key in actors if any(self._items.packs.sparse(key))]
 
     # -- actors, callers and messages -----------------------------------------------------------
 

@@ -35,6 +35,7 @@ from paxos_ray.machines.actors.schema.rows import (
     CREATIONS,
     Mail,
     StoredReplies,
+    plain,
 )
 from paxos_ray.machines.actors.schema.run_rows import (
     NO_VERSION,
@@ -60,6 +61,7 @@ if TYPE_CHECKING:
     from paxos_ray.machines.actors.schema.fetch_requests import FetchRequest
 
 _CREATION_FLAGS: Final[tuple[list[bool], ...]] = [], [True]  # see `Feature.WAITING_CREATIONS`
+_MAX_SURVIVORS: Final = 10_000  # their pointers go in one commit
 
 
 class FetchMethods(StoreBase):
@@ -123,6 +125,11 @@ class FetchMethods(StoreBase):
                     return None, 0  # rule "consistent items"
                 items = self._items.page(key, PageRequest._make(wanted), left)
                 return items.plain(), items.size
+            case "survivors", str(key), int(epoch), int(limit_bytes):
+                if self._hosts.slots[slot_of(key)].epoch != epoch:
+                    return None, 0
+                survivors = self._items.survivors(key, limit_bytes, _MAX_SURVIVORS)
+                return plain(survivors), ROW_BYTES * sum(len(each.keys) for each in survivors)
             case "epoch", index if SLOT.fits(index):
                 slot = self._hosts.slots[index]
                 return tuple(Owner(slot.host, slot.epoch)), 0

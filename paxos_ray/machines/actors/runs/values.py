@@ -7,12 +7,16 @@ new. See `durable.calling.large_values` for how the bytes reach the voters.
 Since `Feature.DEPENDENT_RUNS`, a run also *shares* the value of each `Stored` that it receives from
 another run. Sharing uses two keys: one by the run's holder, for dropping the value, and one by
 digest, for resolving a `Stored` whose own key is gone.
+
+The packs of `turns.packs` have keys in the same map.
 """
 
 import re
+from collections import deque
 from collections.abc import Container, Iterable, Mapping
 from typing import Any, Final
 
+from paxos_ray.core.log import NOTHING
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.map import Map
@@ -28,6 +32,18 @@ The class name is part of the format and is never imported.
 
 STORED: Final = b"Stored"
 """A pickle without these bytes contains no `Stored`."""
+
+LENT: Final = "lent"
+"""The holder in the key of a value that a session has lent."""
+
+PACKS: Final = "/items/"
+"""The prefix of the keys of packs. The digest follows."""
+
+BACKUPS: Final = "/backup/"
+"""The prefix of ephemeral keys that keep freed packs from being deleted right away."""
+
+MAX_FREED: Final = 10_000
+"""The number of freed packs that a replica remembers."""
 
 _STORED_KEY: Final = re.compile(rb"/[0-9a-f]{40}/[0-9a-f]{40}")
 _BY_HOLDER: Final = "/shared by"
@@ -57,12 +73,34 @@ def key_of_value(holder: str, digest: str) -> str:
 
 
 class RunValues:
-    """A stateless helper that updates the references in a replica's `objects`."""
+    """Updates the references in a replica's `objects`."""
 
-    __slots__ = ("_objects",)
+    __slots__ = ("_objects", "freed_packs")
 
     def __init__(self, objects: Mapping[str, object]) -> None:
         self._objects = objects
+        self.freed_packs: deque[str] = deque(maxlen=MAX_FREED)
+        """The digests of the latest freed packs, for the process to take. Not part of the state."""
+
+    def is_lent(self, digest: str) -> bool:
+        """Return whether a pack can be adopted."""
+        references = self._references(_for_packs())
+        return references is not None and references.contains(key_of_value(LENT, digest))
+
+    def adopt_pack(self, digest: str) -> None:
+        """Replace the loan of a pack with a lasting key."""
+        context = _for_packs()
+        references = self._references(context)
+        assert references is not None
+        references.put(context, PACKS + digest, references.get(key_of_value(LENT, digest)))
+        references.delete(context, key_of_value(LENT, digest))
+
+    def free_pack(self, digest: str) -> None:
+        """Drop the key of an adopted pack."""
+        context = _for_packs()
+        if (references := self._references(context)) is not None:
+            references.delete(context, PACKS + digest)
+            self.freed_packs.append(digest)
 
     def keep(self, context: Context, holder: str, digest: str, reference: Any) -> None:
         """Retain a value for a run, even on a full island. The sender has created the map."""
@@ -143,6 +181,11 @@ def _drop_shared(context: Context, references: Map[Any], holder: str, kept: Cont
         if digest not in kept:
             references.delete(_without_events(context), key)
             references.delete(_without_events(context), shared_prefix(digest) + run)
+
+
+def _for_packs() -> Context:
+    """Return a context that discards events. A pack's key has no time and no session."""
+    return Context(NOTHING, 0, level=Feature.PACKED_ITEMS)
 
 
 def _without_events(context: Context) -> Context:

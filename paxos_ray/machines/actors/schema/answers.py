@@ -106,13 +106,17 @@ class CommitResult(NamedTuple):
         accepted: The slots whose commits were accepted.
         ended: The callers whose sessions have ended.
         full: The stores that are full. See `IslandServices.full`.
-        overruled: The runs whose early activations were overruled. Not sent if empty.
+        overruled: The runs whose early activations were overruled.
+        sparse: The slots and keys of the actors whose changed items left a sparse pack.
+
+    The last two fields are omitted if they are empty and last.
     """
 
     accepted: list[int]
     ended: list[str]
     full: dict[str, int]
     overruled: Sequence[tuple[str, str]] = ()
+    sparse: Sequence[tuple[int, str]] = ()
 
 
 class ClaimedSlot(NamedTuple):

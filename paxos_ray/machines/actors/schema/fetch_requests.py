@@ -12,6 +12,7 @@ type FetchRequest = (
     | tuple[Literal["state and failure"], str, Literal[True]]  # also looks for a waiting creation
     | tuple[Literal["start"], str, int, str, Literal[True]]  # likewise
     | tuple[Literal["items"], str, int, Plain[PageRequest]]  # key, epoch, page
+    | tuple[Literal["survivors"], str, int, int]  # key, epoch, the bytes to move
     | tuple[Literal["epoch", "outdated"], int]  # slot
     | tuple[Literal["start hints"]]
     | tuple[Literal["replies"], str, int, int]  # caller, slot, the number to read after
