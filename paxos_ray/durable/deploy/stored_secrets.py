@@ -52,6 +52,19 @@ def refuse_credentials(
         )
 
 
+def refuse_copied_secrets(cls: type, code: Code, secrets: Iterable[Any]) -> None:
+    """Raise `InvalidClass` if the code contains the text of one of the secrets that it omits."""
+    for secret in secrets:
+        text = secret.get_secret_value()
+        if isinstance(text, str) and any(_new_credentials({"secret": text}, _pickles_of(code), [])):
+            survey = survey_of(cls)
+            if not _is_written_in([*survey.classes, *survey.functions], text):
+                raise InvalidClass(
+                    f"a global, class attribute or default of the code {_STORED}: it was built from "
+                    "get_secret_value(). Build it in the method that needs it"
+                )
+
+
 def refuse_secret_migrations(
     functions: Collection[Any], variables: Mapping[str, str], added: bytes, stored: bytes
 ) -> None:
