@@ -1,0 +1,218 @@
+"""Records how the annotations of stored fields change between deployments.
+
+An annotation is recorded as a `Shape`, a plain value that needs none of the old code. Classes are
+identified by their names alone, because a module's name can differ between programs.
+"""
+
+import pickle
+import sys
+import typing
+from collections.abc import Iterator
+from contextlib import suppress
+from enum import Enum
+from types import NoneType
+from typing import Any, Final, NamedTuple, TypeAliasType, get_args, get_origin
+
+from paxos_ray.durable.code.class_survey import survey_of
+from paxos_ray.durable.data.deployment_fields import Deployment, source_of
+from paxos_ray.machines.classes.deployed_class import companion_classes
+from paxos_ray.machines.pickling.annotations import annotations_of, resolved
+from paxos_ray.machines.pickling.class_loader import load_class
+from paxos_ray.machines.pickling.layouts import layout_of
+from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
+
+type Shape = tuple[tuple[str, tuple[Any, ...]], ...]
+"""The alternatives of a union. Each is a `name_of` a class and the shapes of its arguments."""
+
+type Shapes = dict[str, dict[str, Shape]]
+"""The shapes of fields, by class and field. The actor's class is named ""."""
+
+UNKNOWN: Final = "?"
+"""An alternative whose values cannot be recognized, such as a protocol."""
+LITERAL: Final = "="
+"""An alternative whose arguments are the allowed values."""
+RECORD: Final = "()"
+"""An alternative for a tuple with one argument for each element."""
+
+_VERSION: Final = 1
+_MAX_DEPTH: Final = 6  # a type alias may be recursive
+_UNKNOWN: Final[Shape] = ((UNKNOWN, ()),)
+_QUALIFIERS: Final = typing.Annotated, typing.Final
+
+
+class TypeChange(NamedTuple):
+    """The shape that a field had `before` the generation `since`."""
+
+    since: int
+    cls: str
+    field: str
+    before: Shape
+
+
+class FieldTypes(NamedTuple):
+    """The `current` shapes of a deployment's fields, and the `changes` that led to them."""
+
+    current: Shapes
+    changes: list[TypeChange]
+
+    @classmethod
+    def of(cls, deployment: Deployment) -> FieldTypes:
+        """Read a deployment's record, which is empty if it was deployed below level 23."""
+        if "field types" not in deployment:
+            return cls({}, [])
+        _version, current, changes = pickle.loads(deployment["field types"])
+        return cls(current, list(map(TypeChange._make, changes)))
+
+
+def with_field_types(
+    current: Deployment | None, new: Deployment | None, cls: type
+) -> Deployment | None:
+    """Return the successor `new` of `current` with the `FieldTypes` of its class, `cls`.
+
+    `new` is None if nothing else changes. Unchanged code is deployed again if it has no record yet.
+    """
+    if current is not None:
+        is_same = new is None or all(new[name] == current[name] for name in ("code", "fingerprint"))
+        if is_same and "field types" in current:
+            return new
+    deployment = new or current
+    assert deployment is not None
+    others = [*companion_classes(cls), *_models_in(deployment)]
+    after = _shapes_of(cls, others)
+    if new is None and not after:
+        return None
+    generation = deployment["generation"] + (new is None)
+    before, changes = FieldTypes.of(deployment)
+    if current is not None and new is not None and "field types" not in current:
+        before = _pickled_shapes(current)
+    changes += (
+        TypeChange(generation, name, field, shape)
+        for name, fields in before.items()
+        for field, shape in fields.items()
+        if set(after.get(name, {}).get(field, shape)) != set(shape)
+    )
+    # This program may not have imported every class.
+    record = _VERSION, before | after, list(map(tuple, changes))
+    return {**deployment, "generation": generation, "field types": pickle.dumps(record, 5)}
+
+
+def name_of(cls: type) -> str:
+    """Return a class's name in a shape. A class of the standard library includes its module."""
+    if str(cls.__module__).partition(".")[0] in sys.stdlib_module_names:
+        return f"{cls.__module__}:{cls.__name__}"
+    return cls.__name__.partition("[")[0]  # without the arguments of a generic model
+
+
+def _pickled_shapes(deployment: Deployment) -> Shapes:
+    """Return the shapes in a deployment's pickled code, as far as it loads in this process."""
+    classes = []
+    companions = [packed for _, _, packed in deployment["companions"]]
+    for packed in (deployment["code"], *companions) if source_of(deployment) is None else ():
+        try:
+            classes.append(load_class(packed))
+        except Exception:  # noqa: BLE001 - unpickling can raise anything
+            classes.append(object)
+    return _shapes_of(classes[0], classes[1:]) if classes else {}
+
+
+def _shapes_of(actor: type, others: list[type]) -> Shapes:
+    shapes: Shapes = {}
+    with including_package_of(actor):
+        classes = [actor, *survey_of(actor).classes, *others]
+        seen = set()
+        for cls in classes:  # the list grows
+            if cls in seen or not is_user_module(cls.__module__):
+                continue
+            seen.add(cls)
+            reader = _ShapeReader(cls, classes)
+            if (fields := reader.fields()) and "[" not in cls.__name__:
+                classes += type.__subclasses__(cls) if layout_of(cls).fields else ()
+                known = shapes.setdefault("" if cls is actor else name_of(cls), {})
+                for field, shape in fields.items():  # namesakes accept each other's values
+                    known[field] = tuple(dict.fromkeys(known.get(field, ()) + shape))
+    return shapes
+
+
+def _models_in(deployment: Deployment) -> Iterator[type]:
+    """Yield the classes with declared fields in the imported modules of a source deployment."""
+    source = source_of(deployment)
+    packages = source.packages if source else ()
+    for name, module in sys.modules.copy().items():
+        if name.partition(".")[0] in packages:
+            values = getattr(module, "__dict__", {}).copy().values()
+            yield from (v for v in values if issubclass(type(v), type) and layout_of(v).fields)
+
+
+def _declared_in(cls: type) -> dict[str, Any]:
+    """Return a class's annotations. One that release 0.18 pickled may have only its fields'."""
+    table = vars(cls).get("__pydantic_fields__", {})
+    fields = {name: field.annotation for name, field in table.items()}
+    fields |= {
+        name: field.type for name, field in vars(cls).get("__dataclass_fields__", {}).items()
+    }
+    return annotations_of(cls) or fields
+
+
+class _ShapeReader:
+    """Converts the annotations of `cls`, and appends the classes that they name to `found`."""
+
+    def __init__(self, cls: type, found: list[type]) -> None:
+        self._cls = cls
+        self._found = found
+
+    def fields(self) -> dict[str, Shape]:
+        """Return the shapes of the class's own and inherited fields."""
+        shapes = {}
+        for base in reversed(self._cls.__mro__):
+            with suppress(Exception):  # evaluating annotations runs the user's code
+                annotations = _declared_in(base) if is_user_module(base.__module__) else {}
+                for name, annotation in annotations.items():
+                    shapes[name] = self._shape(resolved(annotation, base), _MAX_DEPTH)
+        return shapes
+
+    def _shape(self, annotation: Any, depth: int) -> Shape:
+        if not depth:
+            return _UNKNOWN
+        if type(annotation) is str:  # `resolved` leaves a string that has only built-in names
+            with suppress(Exception):
+                annotation = typing.ForwardRef(annotation).evaluate(globals={})
+        origin, arguments = get_origin(annotation), get_args(annotation)
+        if origin in _QUALIFIERS:
+            return self._shape(arguments[0], depth)
+        if origin is typing.Union:
+            return tuple(each for part in arguments for each in self._shape(part, depth))
+        if origin is typing.Literal:
+            is_plain = all(type(each) in (str, int, bool, bytes, NoneType) for each in arguments)
+            return ((LITERAL, arguments),) if is_plain else _UNKNOWN
+        if type(alias := origin or annotation) is TypeAliasType:
+            return self._shape(resolved(alias.__value__, alias), depth - 1)
+        if type(annotation) is typing.NewType:
+            return self._shape(annotation.__supertype__, depth)
+        cls = (
+            NoneType
+            if annotation is None
+            else object
+            if annotation is Any
+            else origin or annotation
+        )
+        if not isinstance(cls, type):
+            return _UNKNOWN
+        self._found.append(cls)
+        parts = tuple(self._shape(each, depth - 1) for each in arguments if each is not ...)
+        if cls is tuple and arguments and ... not in arguments:
+            return ((RECORD, parts),)
+        return self._class_shape(cls, parts)
+
+    def _class_shape(self, cls: type, arguments: tuple[Shape, ...]) -> Shape:
+        if typing.is_typeddict(cls):
+            return ((name_of(dict), ()),)
+        if issubclass(cls, Enum) and getattr(self._cls, "model_config", {}).get("use_enum_values"):
+            values = tuple(member.value for member in cls if type(member.value) in (str, int))
+            return (name_of(cls), ()), (LITERAL, values)
+        # The values of these are not their instances, as with `Mapped[str]` and `EmailStr`.
+        is_marker = hasattr(cls, "__get__") or hasattr(cls, "__get_pydantic_core_schema__")
+        if is_marker and not layout_of(cls).fields:
+            return _UNKNOWN
+        if typing.is_protocol(cls) or cls.__module__ == "typing":
+            return _UNKNOWN
+        return ((name_of(cls), arguments),)
