@@ -27,6 +27,8 @@ from paxos_ray.durable.data.equal_schedules import EqualSchedules, StoredSchedul
 from paxos_ray.durable.data.invocation import DetachedInvocation, Invocation
 from paxos_ray.durable.data.protocol import ActorName, Awaited, Origin
 from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
+from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.host.turns.turn_kinds import TurnKind
 from paxos_ray.durable.workflows.replay.step_identity import digest_of
 from paxos_ray.handles.grants import Grant
 from paxos_ray.handles.keep_alive import let_expire
@@ -41,7 +43,7 @@ from paxos_ray.machines.actors.schema.signal_rows import (
     too_many_signals,
 )
 from paxos_ray.machines.classes.call_shapes import is_generator
-from paxos_ray.machines.classes.decorators import failure_handler, is_concurrent
+from paxos_ray.machines.classes.decorators import failure_handler, is_concurrent, is_query
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import (
     InvalidArguments,
@@ -254,6 +256,15 @@ class ActorContext(CallingContext):
     def _cause_id(self) -> str:
         """The ID of the call, message or run that invoked the method."""
         return self._invocation.id
+
+    @property
+    def _keeps_stored_values(self) -> bool:
+        """Whether the code must work with any value that an earlier release stored."""
+        turn = self._invocation
+        if not isinstance(turn, Turn) or turn.kind in (TurnKind.ACTIVATION, TurnKind.COPY):
+            return True
+        function = self._group.functions.get(turn.method)
+        return bool(turn.actor.state) and (turn.is_retry or is_query(function))
 
     @property
     def island(self) -> HostIsland:

@@ -54,15 +54,9 @@ TRAITS = (
     # class attributes and default arguments
     Trait("pass", "self.x$ += n; return self.x$", body="x$ = 5"),
     Trait("pass", "return self.x$[n % 2]", body="x$: ClassVar[list] = [3, 4]"),
-    Trait("pass", _APPEND, body="x$ = []", warning="x$`"),
-    Trait("pass", "self.x$.n += n; return self.x$.n", _PLAIN, "x$ = P$()", "x$`"),
-    Trait("pass", "type(self).x$ += 1; return self.x$", body="x$ = 0", warning="x$`"),
-    Trait(
-        "pass",
-        "return self.note$(n)",
-        body="def note$(self, n, seen$=[]): seen$.append(n); return len(seen$)",
-        warning="`seen$`",
-    ),
+    Trait("self.x$ = []", _APPEND, body="x$ = []"),
+    Trait("pass", "self.x$ = [*self.x$, n]; return self.x$", body="x$ = []"),
+    Trait("pass", "return self.note$(n)", body="def note$(self, n, seen=[1]): return seen * n"),
     # constants
     Trait("self.x$ = A$", _TOGGLE.format("is"), "A$, B$ = Enum('E$', 'A B')"),
     Trait("self.x$ = A$", _TOGGLE.format("=="), "A$, B$ = 'open', 'closed'"),
@@ -158,7 +152,6 @@ TRAITS = (
         "self.x$ = Tally$(); self.x$.label = 1",
         "return self.x$.label",
         "class Tally$(Counter): label = None",
-        warning="`Tally$`",
     ),
     Trait(
         "self.x$ = A$(), B$()",
@@ -166,7 +159,6 @@ TRAITS = (
         "A$, B$ = (type('Tax$', (), {'rate': rate}) for rate in (1, 2))",
         warning="`Tax$`",
     ),
-    Trait("self.x$ = B$()", "self.x$.all.append(n)", "class B$: all = []", warning="`B$.all`"),
     # hooks of values
     Trait(
         "self.x$ = Proxy$([])",

@@ -35,6 +35,8 @@ _Versions = TypedDict(
         "related to": str,  # the version that `related`, `imports` and `parts` describe
         # The `INSTALLED_PART` of each version that a release before 0.14 deployed without one.
         "installed": "dict[str, Parts]",
+        "guarded code": list[str],  # the versions whose class attributes are guarded (since 0.19)
+        "field types": bytes,  # see `FieldTypes` (since 0.19)
         "selections": "list[list[list[str]]]",  # the `include` and `exclude` of the latest sources
     },
     total=False,
@@ -369,6 +371,11 @@ def has_related(deployment: Deployment) -> bool:
     Releases before 0.8 did not write these fields, and left any earlier values in place.
     """
     return deployment.get("related to") == deployment["fingerprint"]
+
+
+def is_guarded(deployment: Deployment) -> bool:
+    """Return whether a turn that changes a class attribute of a deployment's code must fail."""
+    return deployment["fingerprint"] in deployment.get("guarded code", ())
 
 
 def layouts_of(deployment: Layouts) -> list[LayoutChange]:

@@ -16,7 +16,6 @@ from paxos_ray.durable.code.field_defaults import field_defaults_of
 from paxos_ray.durable.code.late_imports import second_copy_warnings
 from paxos_ray.durable.code.ray_features import ray_feature_warnings
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE
-from paxos_ray.durable.code.shared_values import mutable_value_warnings
 from paxos_ray.durable.data.deployment_fields import INSTALLED_PART, Code
 from paxos_ray.durable.deploy.env_files import names_in
 from paxos_ray.durable.hosted import hosting_of
@@ -113,7 +112,6 @@ def _log(name: str, warnings: Iterable[str]) -> None:
 
 def _warnings(cls: type, code: Code, variables: Collection[str] | None) -> Iterator[str]:
     survey = survey_of(cls)
-    yield from mutable_value_warnings(survey)
     yield from comparison_warnings(survey)
     if variables is not None:
         yield from second_copy_warnings(survey)

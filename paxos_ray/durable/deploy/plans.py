@@ -22,6 +22,7 @@ from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.early_variables import refuse_early_variables
+from paxos_ray.durable.code.field_types import with_field_types
 from paxos_ray.durable.code.migrations import GivenMigrations
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.data.deployment_fields import (
@@ -33,6 +34,7 @@ from paxos_ray.durable.data.deployment_fields import (
     source_of,
 )
 from paxos_ray.durable.deploy.bare_steps import refuse_bare_steps
+from paxos_ray.durable.deploy.class_attributes import refuse_changed_class_attributes
 from paxos_ray.durable.deploy.class_warnings import (
     warn_of_loops,
 )
@@ -58,6 +60,7 @@ from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.machines.classes.decorators import is_pinned
 from paxos_ray.machines.errors import UnknownObject
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.class_loader import was_sent
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -267,6 +270,7 @@ def successor(
     if is_new_code:
         refuse_bare_steps(wanted.cls)
         refuse_hidden_methods(wanted.cls, () if current is None else current["methods"])
+        refuse_changed_class_attributes(wanted.cls)
     failed_migrations = () if group is None else group.summary["failed migrations"]
     settings = wanted.deployed_settings
     with HomeClientScope(client):
@@ -286,6 +290,10 @@ def successor(
             functions = wanted.migrations.functions.values()
             pickles = _packed_migrations(new), _packed_migrations(current or {})
             refuse_secret_migrations(functions, wanted.variable_values, *pickles)
+        if new is not None and is_new_code:
+            new["guarded code"] = [*new.get("guarded code", ()), code["fingerprint"]]
+        if client.level >= Feature.FIELD_TYPES:
+            new = with_field_types(current, new, wanted.cls)
     return new
 
 

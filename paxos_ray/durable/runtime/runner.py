@@ -226,6 +226,8 @@ class Runner:
             close_old_connections()
         cause: BaseException | None = None
         try:
+            if self.code.shared.watches:
+                self.code.shared.enter(turn)
             return self._call_method(turn, instance, context)
         except _UserError as wrapper:
             cause = for_user(wrapper.args[0], instance.object)
@@ -388,6 +390,8 @@ class Runner:
                 result = self.loops.complete(turn, instance, result)
         except BaseException as error:  # noqa: BLE001 - any error goes to the caller
             raise _UserError(error) from None
+        if code.shared.watches:
+            code.shared.check(turn)
         if type(result) not in ATOMS:
             refuse_generator(method, function, result)
         if (keys := context._keys) and keys.may_repeat:  # noqa: SLF001 - internal API
@@ -463,12 +467,12 @@ class Runner:
         del self.running[turn]
         if DJANGO in sys.modules:
             close_old_connections()
-        if code.alarms or code.shared.checks:
+        if code.alarms or code.shared.watches:
             alarms = code.alarms
             code.alarms = []
-            for text in (*alarms, *code.shared.alarms()):
+            for text in (*alarms, *code.shared.leave(turn)):
                 self._notices.alarm(text)
-        if code.globals.checks:
+        if code.globals.constants:
             for text in code.globals.warnings():
                 self.warn(text)
         # Tasks that outlive the turn refer to its context, and must not keep the actor in memory.

@@ -45,12 +45,14 @@ from paxos_ray.durable.data.deployment_fields import (
     Migration,
     imports_of,
     is_explicit,
+    is_guarded,
     layouts_of,
     source_of,
 )
 from paxos_ray.durable.data.values import plain_pickle
 from paxos_ray.durable.hosted import hosting_of
 from paxos_ray.durable.states.answers import AnswerLoader
+from paxos_ray.durable.states.changed_types import ChangedTypes
 from paxos_ray.durable.states.imported_code import ImportedCode
 from paxos_ray.durable.states.loaded_code import LoadedCode
 from paxos_ray.durable.states.own_code import OwnCode, PatchableMethods
@@ -64,6 +66,7 @@ from paxos_ray.durable.states.state_pickling import (
 )
 from paxos_ray.durable.states.state_reducer import StateReducer
 from paxos_ray.durable.states.state_splitting import BuffersTooLarge, Packed, StateSplitter
+from paxos_ray.durable.states.unfaithful_pickles import UnfaithfulPickle
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.classes.decorators import is_pinned, is_workflow
@@ -158,6 +161,7 @@ class ActorClass:
         self.reducer = StateReducer(code, warn)
         self.splitter = StateSplitter(client, self.catalogue)
         self._layouts = [(change.since, change.unpack()) for change in layouts_of(deployment)]
+        self.types = ChangedTypes(deployment, self.cls)
         self._refuses_renames = False
         is_own = program is not None
         self._installed = installed_code(deployment, self.cls, self.arguments, is_own)
@@ -275,9 +279,18 @@ class ActorClass:
         if not self.needs_loader(state):
             value = pickle.loads(state, buffers=buffers)
             instance = actor_from(value, self.cls, self.has_only_attributes, is_copy)
-            return instance if migrate is None else migrate(instance)
-        loader = self.loader(generation, is_copy)
-        loader.buffers = buffers or ()
+            instance = instance if migrate is None else migrate(instance)
+        else:
+            loader = self.loader(generation, is_copy)
+            loader.buffers = buffers or ()
+            instance = self._load_with(loader, state, migrate, is_copy)
+        if generation < self.types.since or (migrate and self.types.since):
+            self.types.check(instance, generation)
+        return instance
+
+    def _load_with(
+        self, loader: StateLoader, state: bytes, migrate: Callable[[Any], Any] | None, is_copy: bool
+    ) -> Any:
         if migrate is None:
             with HomeClientScope(self.client):
                 value = as_state(loader.load_complete, state)
@@ -381,7 +394,10 @@ class ActorClass:
         loader = self.loader(generation, is_copy=False)
         loader.refuses_renames = self._refuses_renames
         with HomeClientScope(self.client):
-            return loader.load_complete(packed)
+            value = loader.load_complete(packed)
+        if self._refuses_renames and generation < self.types.since:
+            self.types.check(value, generation)
+        return value
 
     def load_error(self, packed: bytes, traceback: str) -> Exception:
         """Load a step's exception, with `traceback` as its cause.
@@ -475,6 +491,8 @@ class ActorClass:
         for name, attribute in attributes.items():
             try:
                 self._checked_pickle(attribute)
+            except UnfaithfulPickle:  # it has its own advice
+                return f". The cause is `self.{name}`"
             except BaseException:  # noqa: BLE001 - pickling can raise anything
                 advice = "declare it with @paxos_ray.transient"
                 if isinstance(attribute, Iterator) and not isinstance(attribute, IOBase):
@@ -501,7 +519,8 @@ def _load_code(
     """Load the code from the application's files, from `program`, or else from its pickle."""
     if (source := source_of(deployment)) is not None:
         modules = deployment["modules"] if isinstance(client.link.hosts, ProgramHosts) else ()
-        return ImportedCode(client, group, source, modules, deployment.get("former_packages", ()))
+        former = deployment.get("former_packages", ())
+        return ImportedCode(client, group, source, modules, former, is_guarded(deployment))
     if program is not None:
         return OwnCode(program, deployment)
     return PickledCode(client, deployment, warn)

@@ -8,9 +8,9 @@ from types import FunctionType
 from typing import Any, override
 
 from paxos_ray.client.client import Client
-from paxos_ray.durable.code.class_survey import Survey, methods_in
+from paxos_ray.durable.code.class_survey import Survey
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
-from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
+from paxos_ray.durable.code.shared_values import ClassGuard, GlobalValueWatch
 from paxos_ray.durable.code.text_loading import load_migration
 from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source.loading import import_class
@@ -43,6 +43,7 @@ class ImportedCode(LoadedCode):
         record: SourceRecord,
         known_modules: Collection[str] = (),
         former_packages: Collection[str] = (),
+        is_guarded: bool = False,
     ) -> None:
         self._application, self.cls = import_class(client, group, record)
         self._known_modules = () if self._application.prefix else known_modules
@@ -55,7 +56,7 @@ class ImportedCode(LoadedCode):
         self.renamed = {}
         self.alarms = []
         self.constants = {}
-        self.shared = SharedValueWatch(Survey(self.cls, [self.cls], [*methods_in(self.cls)], []))
+        self.shared = ClassGuard.of_bases(self.cls, is_guarded)
         self.globals = GlobalValueWatch(Survey(self.cls, [], [], []))
         self.has_finalizers = has_finalizer(self.cls)
 

@@ -54,10 +54,11 @@ class ItemPickler:
                 return pickle.loads(item.packed)
             loader = self._loader(item, table, is_copy=False)
             with HomeClientScope(self._client):
-                if migration is None:
-                    return loader.load_complete(item.packed)
-                value = loader.load(item.packed)
-            migration.take_over(loader)
+                value = (loader.load if migration else loader.load_complete)(item.packed)
+            if migration is not None:
+                migration.take_over(loader)
+            elif item.version < self._class.types.since:
+                self._class.types.check(value, item.version)
             return value
         except NoContext, TurnCancelled:
             raise

@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping
 from types import FunctionType
 from typing import Any, Protocol
 
-from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
+from paxos_ray.durable.code.shared_values import ClassGuard, GlobalValueWatch
 from paxos_ray.durable.states.class_table import UnequalConstant
 from paxos_ray.machines.pickling.applications import member_of
 from paxos_ray.machines.pickling.by_value import Catalogue, Key
@@ -27,7 +27,7 @@ class LoadedCode(Protocol):
     """The alarms detected at load time."""
     constants: Mapping[int, UnequalConstant]
     """Constants that should not be stored in actor state, keyed by `id`."""
-    shared: SharedValueWatch
+    shared: ClassGuard
     globals: GlobalValueWatch
     has_finalizers: bool
 

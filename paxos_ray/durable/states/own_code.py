@@ -11,14 +11,14 @@ from weakref import WeakValueDictionary
 import cloudpickle
 
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.durable.code.class_survey import Survey, methods_in
+from paxos_ray.durable.code.class_survey import Survey
 from paxos_ray.durable.code.constant_identity import storing_warning
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.local_values import is_mock, lacks_local_values
 from paxos_ray.durable.code.program_code import ProgramCode
-from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
+from paxos_ray.durable.code.shared_values import ClassGuard, GlobalValueWatch
 from paxos_ray.durable.code.text_loading import load_migration
-from paxos_ray.durable.data.deployment_fields import Deployed, layouts_of
+from paxos_ray.durable.data.deployment_fields import Deployed, is_guarded, layouts_of
 from paxos_ray.durable.states.class_table import UnequalConstant
 from paxos_ray.durable.states.loaded_code import LoadedCode, check_not_moved, imported_class
 from paxos_ray.durable.states.state_pickling import (
@@ -75,9 +75,7 @@ class OwnCode(LoadedCode):
             for value, name in program.survey.values
             if (warning := storing_warning(value, name))
         }
-        bases = [each for each in program.survey.classes if each in cls.__mro__]
-        methods = [method for each in bases for method in methods_in(each)]
-        self.shared = SharedValueWatch(Survey(cls, bases, methods, []))
+        self.shared = ClassGuard.of_bases(cls, is_guarded(deployment))
         self.globals = GlobalValueWatch(Survey(cls, [], [], []))
         self._functions = named_functions(program.survey.functions)
         self.has_finalizers = any(map(has_finalizer, program.classes))

@@ -15,12 +15,13 @@ from paxos_ray.durable.code.other_pythons import can_run
 from paxos_ray.durable.code.program_code import undefined_globals
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.code.ray_ids import RayIds
-from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWatch
+from paxos_ray.durable.code.shared_values import ClassGuard, GlobalValueWatch
 from paxos_ray.durable.code.text_loading import load_migration
 from paxos_ray.durable.data.deployment_fields import (
     Deployed,
     has_related,
     imports_of,
+    is_guarded,
     layouts_of,
 )
 from paxos_ray.durable.states.class_table import ClassTable
@@ -89,7 +90,7 @@ class PickledCode(LoadedCode):
             _add_later_globals(survey.functions)
             if deployment.get("is_earlier"):
                 warn_of_stored_variables(client.link.hosts, deployment, survey)
-        self.shared = SharedValueWatch(survey)
+        self.shared = ClassGuard(survey, is_guarded(deployment))
         self.globals = GlobalValueWatch(survey)
         for value, label in survey.values:
             self._table.add_constant(value, label)

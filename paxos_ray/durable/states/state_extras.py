@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+from paxos_ray.durable.states.added_attributes import added_attributes
 from paxos_ray.machines.pickling.array_contents import is_instance
 from paxos_ray.machines.values.scalar_types import ATOMS
 
@@ -161,4 +162,5 @@ def _losses(value: Any) -> Iterator[tuple[str, str]]:
         if cls.__reduce__ is array.__reduce__ and cls.__reduce_ex__ is array.__reduce_ex__:
             names = [name for name in getattr(value, "__dict__", {}).copy() if name[0] != "_"]
     for name in names:
-        yield f"its attribute `{name}`", again
+        if name not in added_attributes(value):
+            yield f"its attribute `{name}`", again

@@ -23,13 +23,14 @@ from paxos_ray.durable.code.ray_handles import (
     load_handle,
 )
 from paxos_ray.durable.collections.base import DurableCollection
+from paxos_ray.durable.states.added_attributes import added_attributes
 from paxos_ray.machines.pickling.array_contents import is_instance, table_content
 from paxos_ray.machines.pickling.by_name import named_member
 from paxos_ray.machines.pickling.by_value import Catalogue, Key, count_arguments, reduce_cached
 from paxos_ray.machines.pickling.changed_classes import RowMatcher
 from paxos_ray.machines.pickling.class_loader import ClassLoader, was_sent
+from paxos_ray.machines.pickling.graph_digest import GraphReader
 from paxos_ray.machines.pickling.layouts import Layout
-from paxos_ray.machines.pickling.structural_digest import StructureReader, read_with
 from paxos_ray.released_names import keep_names
 
 stores_extras: ContextVar[bool] = ContextVar("paxos_ray stores extras", default=True)
@@ -134,12 +135,11 @@ def stored_code(key: str) -> bytes:
 
 
 def state_digest(state: Any) -> bytes:
-    """Return a state's `structural_digest`. Collections are hashed by identity, not loaded."""
-    _, encoded = read_with(_StateReader, state)
-    return encoded
+    """Return a digest for comparing states. Collections are hashed by identity, not loaded."""
+    return _StateReader().digest(state)
 
 
-class _StateReader(StructureReader):
+class _StateReader(GraphReader):
     def _object(self, value: Any) -> bytes:
         if isinstance(value, DurableCollection):
             return b"@%d;" % id(value)
@@ -147,6 +147,11 @@ class _StateReader(StructureReader):
             return b"+" + self.of(count_arguments(value))
         if is_instance(value, "pyarrow", "Array"):  # a stored slice may include other rows
             return b"A" + self.of([str(value.type), table_content(value)])
+        if added := added_attributes(value):
+            return self._state(added) + self._without_added(value)
+        return self._without_added(value)
+
+    def _without_added(self, value: Any) -> bytes:
         if not (may_have_extras(value) and stores_extras.get()):
             return super()._object(value)
         from paxos_ray.durable.states.state_extras import extras_of

@@ -18,6 +18,7 @@ from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE, LostHandle, is_ray
 from paxos_ray.durable.code.shared_values import is_sampled
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import reduce_in_state
+from paxos_ray.durable.states.added_attributes import reduce_with_added
 from paxos_ray.durable.states.buffer_reducers import reduce_arrow_slice
 from paxos_ray.durable.states.loaded_code import LoadedCode
 from paxos_ray.durable.states.state_pickling import (
@@ -29,6 +30,7 @@ from paxos_ray.durable.states.state_pickling import (
     may_have_extras,
     stores_extras,
 )
+from paxos_ray.durable.states.unfaithful_pickles import may_be_unfaithful, reduce_faithfully
 from paxos_ray.machines.pickling.array_contents import is_instance
 from paxos_ray.machines.pickling.by_value import count_arguments, pack, resolve
 from paxos_ray.machines.pickling.bytecode import assignments
@@ -99,7 +101,10 @@ class StateReducer:
             return None
         if self._extras is not None and cls in self._with_extras:
             is_state = is_item or being_pickled.get()
-            return self._extras.reduce(value, stores_extras.get()) if is_state else None
+            reduced = self._extras.reduce(value, stores_extras.get()) if is_state else None
+            if may_be_unfaithful(cls):
+                return reduce_faithfully(value, reduced, self.reduce, self._warn)
+            return reduced
         if cls is itertools.count:
             return cls, count_arguments(value)
         if issubclass(cls, DurableCollection):
@@ -109,7 +114,7 @@ class StateReducer:
         if cls.__name__ == "ObjectRef":
             raise TypeError("the value of an ObjectRef is lost with its owner, so store the value")
         if cls is type(os.environ) or is_generator(value):
-            return reduce_singleton(value)
+            return reduce_singleton(value) or reduce_with_added(value, None)
         if cls is ModuleType:
             self._check_module(value)
             return None
@@ -123,6 +128,9 @@ class StateReducer:
             return reduce_arrow_slice(value)
         if reduced := reduce_converted(value):
             return reduced
+        is_suspect = may_be_unfaithful(cls) and not may_have_extras(value)
+        if is_suspect and (reduced := reduce_faithfully(value, None, self.reduce, self._warn)):
+            return reduced
         if issubclass(cls, dict | list | set | deque) and is_user_module(cls.__module__):
             self._check_collection(value)
         elif is_model(cls):
@@ -133,7 +141,7 @@ class StateReducer:
             self._extras = self._extras or ExtrasReducer(self._warn)
             self._with_extras.add(cls)
             return self.reduce(value, is_item)
-        else:
+        elif not is_suspect:
             self._ordinary.add(cls)
         return None
 

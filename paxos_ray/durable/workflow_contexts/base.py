@@ -3,6 +3,7 @@
 from paxos_ray.client.home import IslandId
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data.protocol import ActorName
+from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.holders import holder_of_run
 
@@ -24,6 +25,15 @@ class ContextOfRun(ActorContext):
     def _cause_id(self) -> str:
         # A run started by a timer has the ID of the timer's message.
         return self.run_id
+
+    @property
+    def _version(self) -> int:
+        """The version of the run's journal."""
+        raise NotImplementedError
+
+    @property
+    def _keeps_stored_values(self) -> bool:
+        return self._version < Version.FAITHFUL_PICKLES
 
     def _warn_of_own_start(self, island: IslandId, actor: ActorName, id: str, text: str) -> None:
         if id == self.run_id and self._is_of(island, actor):

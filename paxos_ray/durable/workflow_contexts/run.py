@@ -86,6 +86,10 @@ class RunContext(ContextOfRun):
         """The ID of this run."""
 
     @property
+    def _version(self) -> int:
+        return self._execution.version
+
+    @property
     def now(self) -> datetime:
         """The UTC time at which the method last received a step outcome, timer or signal."""
         return time_of(self._execution.loop.now_ms)

@@ -38,6 +38,7 @@ class Version:
     CHOSEN_KEYS: Final = 5  # a retry from a step needs `new_keys` if it would skip calls
 
     UNCHANGED_ACTORS: Final = 5  # a step that changes its actor fails the run
+    FAITHFUL_PICKLES: Final = 5  # a run cannot store an object that would load as something else
     CLOSED_GENERATORS: Final = 5  # a run closes the method's async generators before it ends
     EQUAL_HANDLES: Final = 5  # handles of methods, objects and groups compare by their target
 

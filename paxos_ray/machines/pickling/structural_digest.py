@@ -129,7 +129,7 @@ class StructureReader:
 
     def of(self, value: Any) -> bytes:
         """Return the encoding of any value."""
-        atom = _ATOMS.get(type(value))
+        atom = ATOM_ENCODERS.get(type(value))
         if atom is not None:
             return atom(value)
         key = id(value)
@@ -355,7 +355,7 @@ def _digest(content: bytes) -> bytes:
     return blake2b(content, digest_size=DIGEST_BYTES).digest()
 
 
-_ATOMS: dict[type, Callable[[Any], bytes]] = {
+ATOM_ENCODERS: dict[type, Callable[[Any], bytes]] = {
     type(None): lambda _: b"N",
     bool: lambda value: b"T" if value else b"U",
     int: lambda value: _framed(b"i", b"%x" % value),

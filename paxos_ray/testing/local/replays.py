@@ -142,9 +142,9 @@ class LocalActivations(WatchedActivations):
         return loaded
 
     @override
-    def _activate(self, turn: Turn, runner: Any) -> Outcome:
+    def _activate_watched(self, turn: Turn, runner: Any) -> Outcome:
         if not self._plan.replay:
-            return super()._activate(turn, runner)
+            return super()._activate_watched(turn, runner)
         if turn.instance is None:
             try:
                 with (watch := ClockWatch(runner.package)).watching():

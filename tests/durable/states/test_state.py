@@ -1,12 +1,8 @@
 """A class keeps its meaning when its actors are loaded again, or its user is warned."""
 
-# ruff: noqa: B006, RUF012 - these mistakes are the subject
-
 import gc
-import itertools
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import date
 from enum import Enum
@@ -18,8 +14,6 @@ import pytest
 
 import paxos_ray
 from paxos_ray import query, testing, transient
-from paxos_ray.machines.actors.calls import Store
-from paxos_ray.machines.level import LEVEL
 from paxos_ray.testing import LocalIsland
 from tests.durable import outside
 
@@ -56,67 +50,6 @@ def test_a_test_island_can_reload_after_each_turn(
 
 
 # -- class attributes and default arguments -------------------------------------------------------
-
-
-class Base:
-    articles: list[str] = []
-    made = 0
-
-
-class Cart(Base):
-    ids = itertools.count()
-
-    def add(self) -> None:
-        self.articles.append("rope")
-
-    def count(self) -> None:
-        type(self).made += 1
-
-    def draw(self) -> None:
-        next(self.ids)
-
-    def note(self, notes: dict[str, int] = {}) -> None:
-        notes["a"] = 1
-        raise KeyError
-
-
-def test_a_deployment_warns_of_mutable_shared_values(island: LocalIsland, caplog: Log) -> None:
-    island.actors("carts", Cart)
-    default, attribute = caplog.messages
-    assert "`notes` in `Cart.note` is a mutable dict" in default
-    assert "`Base.articles` is a mutable list" in attribute
-    assert "in __init__" in attribute
-
-
-@pytest.mark.parametrize(
-    ("method", "name"),
-    [("add", "`Base.articles`"), ("count", "`Cart.made`"), ("draw", "ids"), ("note", "`notes`")],
-)
-def test_a_call_that_changes_a_shared_value_is_reported(
-    island: LocalIsland, caplog: Log, method: str, name: str
-) -> None:
-    carts = island.actors("carts", Cart, hosts=1)
-    caplog.clear()
-    for key in ("ann", "bob"):
-        with suppress(KeyError):
-            getattr(carts[key], method)()
-    (warning,) = caplog.messages
-    assert "a call has changed" in warning
-    assert name in warning
-    assert "in __init__" in warning
-    (alarm,) = carts.status().alarms
-    assert alarm in warning
-    assert island.actors("carts", Loads).status().alarms == ()
-
-
-def test_an_island_of_an_earlier_level_gets_no_alarm(
-    island: LocalIsland, caplog: Log, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Store.changes["note_alarm"], "since", LEVEL + 1)
-    carts = island.actors("carts", Cart)
-    carts["ann"].add()
-    assert "a call has changed" in caplog.text
-    assert carts.status().alarms == ()
 
 
 class Color(Enum):

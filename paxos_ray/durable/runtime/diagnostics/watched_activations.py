@@ -4,7 +4,7 @@ import sys
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
-from typing import override
+from typing import cast, override
 
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome
@@ -35,6 +35,19 @@ class WatchedActivations(Activations):
 
     @override
     def _activate(self, turn: Turn, runner: WorkflowRunner) -> Outcome:
+        guard = cast(Runner, runner).code.shared
+        if not guard.watches:
+            return self._activate_watched(turn, runner)
+        guard.enter(turn)
+        try:
+            outcome = self._activate_watched(turn, runner)
+            guard.check(turn)  # this pauses the run, because another turn may be at fault
+        finally:
+            for text in guard.leave(turn):
+                self._runner.alarm_soon(text)
+        return outcome
+
+    def _activate_watched(self, turn: Turn, runner: WorkflowRunner) -> Outcome:
         if turn.instance is not None and turn.instance.loaded.step_watch is not None:
             turn.instance.loaded.step_watch.pause()
         watch = self._effect_watches[turn.method]
