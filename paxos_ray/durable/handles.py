@@ -680,7 +680,7 @@ class ActorHandle[T](ClassHandle[T]):
 
     The handle exposes the actor's methods. Each method has `remote`, `send` and `options`, and a
     workflow also has `start`. You can pass a handle to tasks and other actors, or store it in actor
-    state. Handles for the same actor compare equal.
+    state. Handles for the same actor compare equal, and so do their methods with the same options.
 
     Example:
         ```python

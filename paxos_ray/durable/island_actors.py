@@ -86,7 +86,7 @@ class IslandActors(IslandObjects):
                 deploys a pickle. By default, uses source if the group already does or if `cls`
                 cannot be pickled.
             hosts: The number of hosts. Passing the same number again does not undo a `scale`.
-                Defaults to 2.
+                Defaults to 2, or to 1 if the hosts need GPUs and the cluster has too few for two.
             ray_options: Ray options for each host, such as `{"num_gpus": 1}` or a `runtime_env`.
             args: Positional arguments for the constructor of each actor that its first call
                 creates. To give an actor its own, use `Actors.create`.
