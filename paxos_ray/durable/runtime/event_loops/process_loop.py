@@ -12,6 +12,7 @@ from concurrent.futures import Future, wait
 from contextvars import Context, ContextVar
 from typing import Any, Final
 
+from paxos_ray.durable.numeric_settings import GradientMode, gradient_mode
 from paxos_ray.durable.runtime.event_loops.loops import CANCEL_TIMEOUT_S, tasks_with
 from paxos_ray.durable.runtime.observability.monitor import line_in
 from paxos_ray.durable.runtime.state.storing import Instance
@@ -65,6 +66,7 @@ class SharedTurn:
         The actor's `package` counts as user code.
         """
         loop = process_loop()
+        gradient_mode.set(GradientMode())
         loop.call_soon_threadsafe(self._begin)
         while not wait([self._outcome], BLOCKED_S).done:
             if _is_blocked(loop):

@@ -12,13 +12,14 @@ from collections.abc import Callable
 from typing import Any
 
 from paxos_ray import real_time
+from paxos_ray.durable.numeric_settings import call_in_own_mode
 
 _Loop: Any = asyncio.SelectorEventLoop
 
 
-def new_loop() -> asyncio.AbstractEventLoop:
-    """Create an event loop for turns."""
-    return real_time.unfreeze(_TurnLoop())
+def new_loop(is_shared: bool = False) -> asyncio.AbstractEventLoop:
+    """Create an event loop for one turn at a time or, if `is_shared`, for many turns and steps."""
+    return real_time.unfreeze(_SharedLoop() if is_shared else _TurnLoop())
 
 
 def use_default_loop_policy() -> None:
@@ -80,3 +81,12 @@ class _TurnLoop(_Loop):  # type: ignore[misc]
     def _write_to_self(self) -> None:
         self._woken.set()
         super()._write_to_self()
+
+
+class _SharedLoop(_TurnLoop):
+    def call_soon(self, callback: Any, *args: Any, context: Any = None) -> Any:
+        """Schedule a callback, such as a task's next step, in its owner's gradient mode.
+
+        It is wrapped even if torch is not imported yet, because the callback may import it.
+        """
+        return super().call_soon(call_in_own_mode, callback, *args, context=context)
