@@ -77,6 +77,7 @@ class Outcome(NamedTuple):
         run: The turn's changes to a run, which apply even if there is an error.
         cause: The underlying exception, if no caller receives it. The host logs it.
         copy: The result of a `COPY` turn.
+        constants: The new `Actor.constants`. Without them, any change discards the old ones.
         is_held: Whether to leave this failure unrecorded. A message then stays first in line until
             `Turns.resume_messages` is called. A call frees its actor until `Turns.end` is called
             again.
@@ -95,6 +96,7 @@ class Outcome(NamedTuple):
     run: RunUpdate | None = None
     cause: Cause | None = None
     copy: RunCopy | None = None
+    constants: dict[Any, Any] | None = None
     is_held: bool = False
     buffers: Buffers | None = None
 
@@ -108,6 +110,7 @@ class RunCopy(NamedTuple):
         changes: The changes to apply, in order, to the stored collections.
         size: The total size in bytes.
         refusal: If set, the outcome that queries receive instead.
+        constants: The copy's `Actor.constants`.
         buffers: The out-of-band buffers of `state`.
     """
 
@@ -116,6 +119,7 @@ class RunCopy(NamedTuple):
     changes: Sequence[Outcome] = ()
     size: int = 0
     refusal: Outcome | None = None
+    constants: dict[Any, Any] | None = None
     buffers: Buffers | None = None
 
 

@@ -578,6 +578,8 @@ class Turns:
         if turn.origin is not None and outcome.run is not None:
             outcome = self.runs.starts.with_parent(turn, turn.origin, outcome)
 
+        if outcome.constants or outcome.state is not None or outcome.items:
+            actor.constants = outcome.constants or {}
         if outcome.state is not None:
             actor.version = outcome.version
             actor.buffers = outcome.buffers
