@@ -10,9 +10,11 @@ import sys
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from paxos_ray.client.daemon_threads import DaemonThreads
+from paxos_ray.durable.numeric_settings import TORCH, GradientMode
 
 DJANGO: Final = "django.db"
 
@@ -51,6 +53,8 @@ class LoopThreads(DaemonThreads):
 
     def submit(self, function: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
         """See `Executor.submit`."""
+        if TORCH in sys.modules:  # the threads serve many actors
+            function = partial(GradientMode().run, function)
         if DJANGO in sys.modules:
             return super().submit(_as_request, function, *args, **kwargs)
         return super().submit(function, *args, **kwargs)

@@ -2,6 +2,7 @@
 
 import asyncio
 import pickle
+import sys
 import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
@@ -25,6 +26,7 @@ from paxos_ray.durable.host.host import VIEW_INTERVAL_S, Host
 from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate
+from paxos_ray.durable.numeric_settings import TORCH, GradientMode
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.deadlocks.awaited_runs import admit_awaited
 from paxos_ray.durable.runtime.deadlocks.circles import SUSPECT_AFTER_S, circle_error, find_circle
@@ -393,8 +395,11 @@ class HostService:
         turn.timed_from = real_time.monotonic()  # exclude the other turns in its batch
         turn_imports.failure = ""
         turn_imports.untimed = partial(untimed, turn)
+        run: Callable[[Turn], Outcome] = self._activations.run
+        if TORCH in sys.modules:
+            run = partial(GradientMode().run, run)
         # Using the thread's own context would leak one actor's variables to the next.
-        outcome = Context().run(self._activations.run, turn)
+        outcome = Context().run(run, turn)
         turn.timed_from = inf
         del turn_imports.untimed
         if turn_imports.failure:

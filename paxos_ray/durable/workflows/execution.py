@@ -18,6 +18,7 @@ order" refer to the list in this package's docstring.
 """
 
 import asyncio
+import decimal
 import logging
 from collections import deque
 from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
@@ -629,6 +630,8 @@ class Execution:
         elif kind == journal.BEGIN:
             variables = copy_context()
             variables.run(current_execution.set, self)
+            # One turn can replay a run several times, and programs mutate the context in place.
+            variables.run(decimal.setcontext, decimal.DefaultContext)  # this sets a copy
             if self.prepare is not None:
                 variables.run(self.prepare)
             method = self._workflow.call(self._start)

@@ -18,6 +18,7 @@ from math import ceil
 from threading import get_ident
 from typing import Any, Final, NamedTuple, NoReturn
 
+from paxos_ray.durable.numeric_settings import TORCH, GradientMode
 from paxos_ray.durable.workflows.futures import Future, RunTask, TaskSet, _GatheringFuture
 from paxos_ray.durable.workflows.journal import VERSION, Version
 from paxos_ray.durable.workflows.task_threads import adopt_tasks, this_thread
@@ -109,6 +110,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self.call_exception_handler = report
         self._ready: deque[asyncio.Handle] = deque()
         self._callbacks_left = 0
+        self._gradient_mode = GradientMode()
         self._timers: list[Timer] = []
         self._cancelled_timers = 0  # since the last purge
         self._numbers = count(seed)  # asyncio keeps all loops' tasks in one set
@@ -127,7 +129,10 @@ class RunLoop(_Loop):  # type: ignore[misc]
         """Run callbacks until none remain or `is_spinning` is set."""
         self.has_error = False
         if not self.is_spinning:
-            self._run(MAX_CALLBACKS)
+            if TORCH in sys.modules:
+                self._gradient_mode.run(self._run, MAX_CALLBACKS)
+            else:
+                self._run(MAX_CALLBACKS)
             self.is_spinning = bool(self._ready)
 
     def _run(self, most: int) -> None:

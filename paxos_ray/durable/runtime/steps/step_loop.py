@@ -97,7 +97,9 @@ class _Threads(LoopThreads):
 def new_step_loop(has_own_thread: bool) -> asyncio.AbstractEventLoop:
     """Create a step loop, which a new thread or else the caller runs until it is stopped."""
     # A turn loop does not have the socket that signal handlers need.
-    loop = new_loop() if has_own_thread else real_time.unfreeze(asyncio.new_event_loop())
+    loop = (
+        new_loop(is_shared=True) if has_own_thread else real_time.unfreeze(asyncio.new_event_loop())
+    )
     loop.set_default_executor(_Threads(loop))
     report_cancelled_waits(loop, _on_cancelled_wait)
     if has_own_thread:

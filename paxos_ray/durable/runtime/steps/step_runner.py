@@ -36,6 +36,7 @@ from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.code.import_guard import import_guard
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.data.invocation import DetachedInvocation
+from paxos_ray.durable.numeric_settings import TORCH, GradientMode, gradient_mode
 from paxos_ray.durable.runtime.diagnostics.kept_grants import warn_of_kept_grants
 from paxos_ray.durable.runtime.django_connections import (
     DJANGO,
@@ -111,7 +112,10 @@ class StepRunner:
         """Start an attempt and return its outcome, or None if it continues in the event loop."""
         if DJANGO in sys.modules:
             close_old_connections()
-        entry = attempt.step.variables.copy().run(self._call_function, attempt)
+        call: Callable[[Attempt], Entry | None] = self._call_function
+        if TORCH in sys.modules:
+            call = partial(GradientMode().run, call)
+        entry = attempt.step.variables.copy().run(call, attempt)
         if DJANGO in sys.modules:
             close_old_connections()
         if entry is None:
@@ -199,6 +203,7 @@ class StepRunner:
         # Programs mutate the decimal context in place. If a step shared it with the method, a
         # replay would miss the change.
         decimal.setcontext(decimal.getcontext().copy())
+        gradient_mode.set(GradientMode())
         return runner
 
     async def _prepare_undo(self, undo: Attempt) -> None:
