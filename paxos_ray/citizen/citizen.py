@@ -19,6 +19,7 @@ from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.catch_up import CATCHING_UP, CatchUp
 from paxos_ray.citizen.clock import WallClock
 from paxos_ray.citizen.event_copy import EventCopy
+from paxos_ray.citizen.freed_packs import FreedPacks
 from paxos_ray.citizen.kept_level import offered_level
 from paxos_ray.citizen.pace import PaceMeter
 from paxos_ray.citizen.pending_calls import PendingCalls
@@ -129,6 +130,7 @@ class Citizen:
         self.large_values = ValueService(
             state, None if self._disk is None else self._disk.file.path
         )
+        self._freed_packs = FreedPacks(state, self.large_values.store, self._needs_state_before)
         self.recovery = Recovery(state, self.persistence, initial)
         self.flush()
         self._clock.start()
@@ -367,6 +369,8 @@ class Citizen:
             self.persistence.checkpoint_if_due()
         if self.scrubber is not None and not self.is_passive:
             self.scrubber.start_if_pending()
+        if not self.is_passive:
+            self._freed_packs.start_if_due()
         replica = state.applied_log.replica
         needs_clock = not self._is_quiescent and replica.needs_clock()
         if needs_clock and self._wall_clock.correct(self._now, replica.level):
@@ -566,6 +570,7 @@ class Citizen:
 
         The caller must not hold the lock or use the citizen afterward.
         """
+        self._freed_packs.stop()
         if self.scrubber is not None:
             self.scrubber.stop()
         if self.archiver is not None:
@@ -588,6 +593,12 @@ class Citizen:
             self.large_values.note_references()
         self.snapshots.install(pieces)
         return self._run_turn(owner, known, lambda: self._next_pulse(owner))
+
+    def _needs_state_before(self, position: Position) -> bool:
+        """See `FreedPacks`."""
+        if self._disk is not None and self._disk.top < position:
+            return True
+        return self.archiver is not None and self.archiver.needs_old_values
 
     def _catch_up_progress(self) -> InstallProgress | None:
         if (progress := self.snapshots.installer.progress).doing:

@@ -510,7 +510,7 @@ class Actors[T](Messages):
         limit = integer("limit", limit, 1)
         reverse = flag("reverse", reverse)
         collection = text("collection", collection)
-        return read_items(self._ask, key, collection, after, limit, reverse)
+        return read_items(self._client, self._ask, key, collection, after, limit, reverse)
 
     @overload
     def run(self, key: ActorKey, id: str) -> Run[Any]: ...

@@ -23,6 +23,8 @@ EXAMPLES: list[Request[Any]] = [
     requests.ReadRows(position=(b"source", 3, 9), with_references=True, streamed=True),
     requests.ReadPages(ticket=b"ticket", digests=(b"one", b"two")),
     requests.WriteErasure(awaited=Position(2, 7)),
+    requests.ReadValueParts(content=("7f3a", 900, 512), spans=((32, 100), (132, 700))),
+    requests.ArchiveValue(content=("7f3a", 900, 512)),
     requests.KeepLevel(level=20),
     requests.ReadLimits(),
     requests.ReadSamples(since=1.5),

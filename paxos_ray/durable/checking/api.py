@@ -216,7 +216,7 @@ class Checker:
         self._actors = actors
         self._dry_runs = dry_runs
         self._ask = actors._ask  # noqa: SLF001 - internal to this package
-        self._stored = StoredRuns(self._ask)
+        self._stored = StoredRuns(actors._client, self._ask)  # noqa: SLF001
         self.result = RunCheck()
         self._failing: dict[tuple[str, str], CallProblem] = {}  # messages, by key and ID
         self._signals: dict[tuple[str, str], list[CallProblem]] = {}  # keyed by key and run

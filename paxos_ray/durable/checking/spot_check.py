@@ -101,7 +101,7 @@ def spot_check(client: Client, group: str, deployment: Deployed, has_older_runs:
             return not (deadline.expired or client.closed)
 
         try:
-            for run in takewhile(may_continue, StoredRuns(ask).read(sample)):
+            for run in takewhile(may_continue, StoredRuns(client, ask).read(sample)):
                 checker.check_run(run)
             checker.check_calls(takewhile(may_continue, islice(stored_calls(ask), MAX_CALLS)))
         finally:

@@ -10,13 +10,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from paxos_ray.client.client import Client
+from paxos_ray.durable.calling.packed_items import PackReader
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.actors.schema.answers import LoadedActor, Owner
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
-from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.run_rows import ENDED, UNKNOWN_RUN, RunPage
 from paxos_ray.machines.errors import UnknownRun
 
@@ -52,7 +53,8 @@ class StoredRun:
 class StoredRuns:
     """Reads runs, using `ask` to query their group's store."""
 
-    def __init__(self, ask: StoreReader) -> None:
+    def __init__(self, client: Client, ask: StoreReader) -> None:
+        self._packs = PackReader(client)
         self._ask = ask
 
     def read(self, statuses: Sequence[RunStatus]) -> Iterator[StoredRun]:
@@ -95,7 +97,7 @@ class StoredRuns:
 
     def items_of(self, key: str, request: PageRequest) -> ItemsPage:
         """Read a page from one of an actor's collections."""
-        return ItemsPage.parse(self._ask(Store.items, key, plain_row(request)))
+        return self._packs.stored_page(self._ask, key, request)
 
     def items(self, run: StoredRun, request: PageRequest) -> ItemsPage:
         """Read a page from a collection that belongs to a run's actor."""

@@ -1,15 +1,16 @@
 """Reads a collection's items from the island without loading any user code."""
 
-from functools import cache
+from functools import cache, partial
 from typing import Any, Final, cast
 
+from paxos_ray.client.client import Client
+from paxos_ray.durable.calling.packed_items import PackReader
 from paxos_ray.durable.data.deployment_fields import Layouts
 from paxos_ray.durable.inspection import StoredCollection, inspection_of, load_without_code
 from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema import item_rows
-from paxos_ray.machines.actors.schema.item_rows import END, FIRST_ITEM, ItemsPage, PageRequest
+from paxos_ray.machines.actors.schema.item_rows import END, FIRST_ITEM, PageRequest
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key, encode_key
-from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.values.checks import integer
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -17,6 +18,7 @@ _GUESSED_ITEM_BYTES: Final = 1_000
 
 
 def read_items(
+    client: Client,
     ask: StoreReader,
     key: ActorKey,
     name: str,
@@ -33,17 +35,18 @@ def read_items(
         others = f". Available: {', '.join(list(collections)[:20])}" if collections else ""
         raise InvalidArgument(f"the actor {key!r} has no collection {name!r}{others}")
 
+    read = partial(PackReader(client).stored_page, ask, actor)
+
     @cache
     def code_of(code_key: str) -> bytes:
         request = PageRequest(collection.number, code_key, item_rows.after(code_key), False, 1)
-        page = ItemsPage.parse(ask(Store.items, actor, plain_row(request)))
-        return b"".join(item.packed for item in page.items)
+        return b"".join(item.packed for item in read(request).items)
 
     start, end = _bounds(collection, after, reverse)
     found: dict[Any, Any] = {}
     while start < end and len(found) < limit:
         request = PageRequest(collection.number, start, end, reverse, limit * _GUESSED_ITEM_BYTES)
-        page = ItemsPage.parse(ask(Store.items, actor, plain_row(request)))
+        page = read(request)
         rows = sorted(zip(page.keys, page.items, strict=True), reverse=reverse)
         for encoded, item in rows[: limit - len(found)]:
             place: Any = decode_key(encoded)

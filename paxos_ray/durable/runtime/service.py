@@ -42,6 +42,7 @@ from paxos_ray.durable.runtime.detached.process_waits import (
 )
 from paxos_ray.durable.runtime.diagnostics.watched_activations import WatchedActivations
 from paxos_ray.durable.runtime.import_waits import ImportWaits, untimed
+from paxos_ray.durable.runtime.item_packer import ItemPacker
 from paxos_ray.durable.runtime.large_replies import ReplyValues
 from paxos_ray.durable.runtime.observability.failure_log import FailureLog
 from paxos_ray.durable.runtime.observability.log_records import add_attributes
@@ -156,6 +157,14 @@ class HostService:
         self.failure_log = FailureLog(name)
         self.host = Host(name, id, port, settings, self._hosted_code())
         self._replies = ReplyValues(client, self.host.large_calls, self._lock, self._wake)
+        self._packer = ItemPacker(
+            client,
+            self.host.store,
+            self._lock,
+            self._wake,
+            lambda: self._has_joined,
+            self._runner.warn,
+        )
         stop = stop_of(client)
         self._guard: StopGuard | None = None
         if stop is not None:
@@ -195,6 +204,7 @@ class HostService:
                     self.host.tick(real_time.monotonic())
                     self._workers.wake()
                     self._look_for_circles()
+                    self._packer.end_loans()
                     turns = self.host.turns
                     if len(turns.abandoned) + len(turns.runs.steps.abandoned) > MAX_ABANDONED:
                         self._runner.warn(_ABANDONED_WARNING)
@@ -202,7 +212,7 @@ class HostService:
                     due = self.host.rests_until()
                 hints.tick()
                 self._look_for_awaited_runs()
-                if due - real_time.monotonic() > TICK_S:
+                if due - real_time.monotonic() > TICK_S and not self._packer.loans:
                     await self._rest_until(due)
                 else:
                     await asyncio.sleep(TICK_S)
@@ -406,7 +416,7 @@ class HostService:
             return self._import_waits.put_off(turn, outcome, turn_imports.failure)
         if guard is not None and outcome.error is not None:
             return guard.hold_turn(turn, outcome)
-        return outcome
+        return self._packer.pack(turn, outcome) if outcome.items else outcome
 
     def _run_step(self, attempt: Attempt) -> Entry | None:
         if attempt.is_detached:
@@ -448,6 +458,9 @@ class HostService:
         """Block a turn's thread until a page arrives, or raise `TurnCancelled` or `NoContext`."""
         if in_event_loop() and asyncio.get_running_loop() is self._loop:
             raise NoContext("a collection cannot be read in the callback of a response")
+        return self._packer.reader.page(partial(self._read_page, turn, request))
+
+    def _read_page(self, turn: Turn, request: PageRequest) -> ItemsPage:
         answer = Future[ItemsPage | None]()
         with self._lock:
             self.host.turns.items.read(turn, request, answer.set_result)

@@ -101,6 +101,7 @@ class MessageRouter:
         """
         if (store := self.stores.get(name)) is not None:
             store.pass_on_orders()
+            store.free_packs()
             store.callers.retire()
             self.release(context, store.holder)
             self.values.drop(context, store.holder)

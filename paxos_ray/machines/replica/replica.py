@@ -1,6 +1,7 @@
 """The replica: all replicated state as of one log position."""
 
 import math
+from collections import deque
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
@@ -328,7 +329,13 @@ class Replica:
     def table_bytes(self) -> int:
         """The approximate size of everything that can be kept in a state file."""
         stores = self._objects.messages.stores.values()
-        return sum(store.size_bytes for store in stores) + self._objects.keys.size_bytes
+        size = sum(store.size_bytes - store.tables.packs.content_bytes for store in stores)
+        return size + self._objects.keys.size_bytes
+
+    @property
+    def freed_packs(self) -> deque[str]:
+        """See `RunValues.freed_packs`."""
+        return self._objects.messages.values.freed_packs
 
     def new_meter(self) -> StateMeter:
         """Create a meter for this state, replacing any other. `restore` invalidates it."""

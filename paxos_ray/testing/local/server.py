@@ -66,7 +66,7 @@ class LocalServer(IslandServer):
         self.government = self._log.government
         state = ReplicaAccess(self._lock, lambda: self._replica, lambda: True, limits.answer_bytes)
         self._queries = ReplicaQueries(state, lambda: self.government)
-        self.value_stores = LocalValueStores(CITIZEN)
+        self.value_stores = self._values = LocalValueStores(CITIZEN)
         self._unused_sessions: set[Position] = set()  # their clients may not know them yet
         self.has_quorum = True
         """Whether writes and linearizable reads are served."""
@@ -107,6 +107,8 @@ class LocalServer(IslandServer):
     def _apply(self, entry: Entry) -> ClientAnswer:
         with self._lock:
             replies = self._applied.store(entry, self._replica.apply(entry))
+            while self._replica.freed_packs:
+                self._values.delete(self._replica.freed_packs.popleft())
             self._grown.notify_all()
             self._queries.applied()
             return ClientAnswer(entry.position, replies or b"", self._replica.level)

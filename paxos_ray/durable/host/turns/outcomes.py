@@ -16,6 +16,7 @@ from paxos_ray.durable.data.effects import ActiveTimer, TimerOrder
 from paxos_ray.durable.data.protocol import Keyed
 from paxos_ray.durable.host.slots import Actor, Batch, Slot, Turn
 from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.host.turns.packing import Pack
 from paxos_ray.durable.host.turns.turn_kinds import TurnKind
 from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate
 from paxos_ray.machines.actors.schema.erasure_rows import (
@@ -25,6 +26,7 @@ from paxos_ray.machines.actors.schema.erasure_rows import (
     is_hashed,
 )
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, ItemsRow, size_of
+from paxos_ray.machines.actors.schema.pack_rows import PACKED
 from paxos_ray.machines.actors.schema.rows import (
     AFTER,
     CANCEL,
@@ -145,7 +147,16 @@ class OutcomeRecorder:
         store = self._store
         is_large = sum(size_of(each.keys, each.items) for each in outcome.items) > store.batch_bytes
         rows = []
-        for changes in outcome.items:
+        for changes in outcome.packed or outcome.items:
+            if isinstance(changes, Pack):
+                collection, is_draft, keys, pointers = changes
+                name = actor.slot.index, actor.key, collection
+                pack = ItemsRow(*name, PACKED, is_draft, removed=(), keys=keys, items=pointers)
+                if is_draft:
+                    store.unsent_bytes += _add_items(store.batch(actor.slot), pack)
+                else:
+                    rows.append(pack)
+                continue
             keys = changes.keys
             items = changes.items
             row = partial(

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.data.effects import Outgoing, TimerOrder
+from paxos_ray.durable.host.turns.packing import Pack
 from paxos_ray.durable.states.state_buffers import Buffers
 from paxos_ray.durable.workflows.activation.effects import Effects
 from paxos_ray.machines.actors.schema.run_rows import UNCHANGED, RunVersion
@@ -82,6 +83,7 @@ class Outcome(NamedTuple):
             `Turns.resume_messages` is called. A call frees its actor until `Turns.end` is called
             again.
         buffers: The out-of-band buffers of `state`. The chunks that changed are among the `items`.
+        packed: The changes to commit instead of `items`, if some of those bypass the log.
     """
 
     reply: bytes
@@ -99,6 +101,7 @@ class Outcome(NamedTuple):
     constants: dict[Any, Any] | None = None
     is_held: bool = False
     buffers: Buffers | None = None
+    packed: Sequence[ItemChanges | Pack] = ()
 
 
 class RunCopy(NamedTuple):

@@ -83,7 +83,8 @@ def too_many_changes(size: int) -> TooLarge:
     return TooLarge(
         f"the call was undone: it changes {size:,} bytes of collections, including {ITEM_BYTES} "
         f"per item, and the limit is {CHANGE_BYTES:,}. Spread the work over several turns, or "
-        "assign a new collection. The limit does not apply to new collections or list appends"
+        "assign a new collection. The limit does not apply to new collections or list appends, "
+        "and from feature level 23, an item of 4 KiB or more counts only as a pointer"
     )
 
 

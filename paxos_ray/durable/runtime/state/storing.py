@@ -13,6 +13,7 @@ from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.host.turns.packing import logged_bytes
 from paxos_ray.durable.host.turns.turn_kinds import TurnKind
 from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.runtime.state import limits
@@ -22,6 +23,7 @@ from paxos_ray.durable.states.state_buffers import Buffers, chunk_changes, store
 from paxos_ray.durable.states.state_pickling import attributes_of, without_extras
 from paxos_ray.durable.states.state_splitting import Packed
 from paxos_ray.machines.errors import CannotSnapshot, QueryWrites, TooLarge, island_full
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 
 CACHE_SHARE: Final = 4
@@ -155,6 +157,8 @@ class StateWriter:
                     return Outcome(reply, is_query=True)
                 changes = instance.collections.changes()  # recompute as for a write
             size = limits.bytes_in_place(changes) if changes else 0
+            if size > limits.CHANGE_BYTES and self._client.level >= Feature.PACKED_ITEMS:
+                size = logged_bytes(changes)
             if size <= limits.CHANGE_BYTES:
                 return self._write(turn, instance, context, reply, packed, changes)
             in_place = (each for each in changes if limits.bytes_in_place([each]))  # no appends
