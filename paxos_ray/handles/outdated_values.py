@@ -53,8 +53,11 @@ _REWRITES: Final = {
         "island.retire(scratch.name)"
     ),
     "map": (
-        "for key, value, version in typed.scan():\n"
-        "    typed.put_if_version(key, version, value)  # also pass ttl_ms if the key expires"
+        "plain, scratch = island.map(typed.name), island.map(typed.name + ' (rewriting)')\n"
+        "for key, value, _ in typed.scan():  # safe to rerun\n"
+        "    island.map(scratch.name, of={of}).put('value', value)\n"
+        "    plain.compare_and_set(key, plain.get(key), scratch.get('value'))  # keeps its TTL\n"
+        "island.retire(scratch.name)"
     ),
 }
 

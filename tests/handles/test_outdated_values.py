@@ -175,6 +175,19 @@ def test_a_map_refuses_with_advice_that_works(paxos_island, name, swap, call):
     assert tags.get("k") == B
 
 
+def test_the_advised_rewrite_keeps_a_keys_expiry_and_owner(paxos_island, name):
+    old = paxos_island.map(name, of=OldTag)
+    old.put("trial", OldTag(name="a"), ttl_ms=3_600_000)
+    old.put("worker", OldTag(name="b"), ephemeral=True)
+    before = [old.entry(key)[3:] for key in ("trial", "worker")]
+    tags = paxos_island.map(name, of=Tag)
+    with pytest.raises(UnreadableValue) as refusal:
+        tags.compare_and_set("trial", A, B)
+    rewrite(paxos_island, refusal)
+    assert [tags.entry(key)[3:] for key in ("trial", "worker")] == before
+    assert tags.compare_and_set("trial", A, B) and tags.compare_and_set("worker", B, A)
+
+
 def test_an_ordinary_conflict_is_not_refused(paxos_island, name, call):
     paxos_island.map(name, of=OldTag).put("k", OldTag(name="a"))
     tags = paxos_island.map(name, of=Tag)
