@@ -160,6 +160,10 @@ class CodeChoice(NamedTuple):
             return None
         if may_use_source and (values.unnamed or _has_unpicklable_records(self.cls)):
             return None
+        if warns and values is without_secrets:
+            with leaving_out(with_secrets):
+                secrets = stored_secrets.secrets_in(stored_secrets.pickled_classes(self.cls, code))
+            stored_secrets.refuse_copied_secrets(self.cls, code, secrets)
         has_pinned_runs = any(map(is_pinned, deployment.functions_of(self.cls).values()))
         if warns and has_pinned_runs and values.unnamed and not with_secrets.unnamed:
             # The stored class would not load, so the next edit would pause the open runs.

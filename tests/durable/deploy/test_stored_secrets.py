@@ -90,6 +90,18 @@ def test_an_embedded_island_omits_a_secret(embed, program, tmp_path, rest):
     assert not is_stored(tmp_path)
 
 
+@pytest.mark.parametrize("client", ["", CLIENT], ids=["alone", "with a client"])
+def test_a_copy_of_an_omitted_secret_is_rejected(embed, program, tmp_path, client):
+    head = HEAD.replace("str(2)", "str(2) * 9")
+    rest = f"    def send(self): return settings.model, HEADERS\n{client}"
+    built = "HEADERS = {'Authorization': 'Bearer ' + settings.keys[0].get_secret_value()}"
+    with pytest.raises(InvalidClass, match="get_secret_value"):
+        embed().actors("shops", program(head + rest + built).Shop)
+    shops = embed().actors("shops", program(head + rest + "HEADERS = {'Accept': '*/*'}").Shop)
+    assert shops["a"].send() == ("small", {"Accept": "*/*"})
+    assert not is_stored(tmp_path)
+
+
 def test_a_pinned_run_uses_the_current_secret(embed, program, tmp_path):
     rest = """
     @paxos_ray.workflow(pinned=True)
