@@ -60,8 +60,8 @@ def refuse_copied_secrets(cls: type, code: Code, secrets: Iterable[Any]) -> None
             survey = survey_of(cls)
             if not _is_written_in([*survey.classes, *survey.functions], text):
                 raise InvalidClass(
-                    f"a global, class attribute or default of the code {_STORED}: it was built from "
-                    "get_secret_value(). Build it in the method that needs it"
+                    f"a global, class attribute or default of the code {_STORED}: it was built "
+                    "from get_secret_value(). Build it in the method that needs it"
                 )
 
 
