@@ -14,7 +14,7 @@ they make. That is why only their rare paths are separate functions.
 
 import inspect
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from threading import get_ident
@@ -27,6 +27,7 @@ from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.calling.call_keys import MethodKeys
 from paxos_ray.durable.calling.large_values import with_patience
 from paxos_ray.durable.calling.port import call_store
+from paxos_ray.durable.calling.waiters import Arguments
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data import pieces
@@ -45,6 +46,7 @@ from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.host.turns.turn_kinds import CALLS, STARTS, TurnKind
 from paxos_ray.durable.host.turns.turn_results import Cause, Outcome
 from paxos_ray.durable.island_actors import HostIsland
+from paxos_ray.durable.numeric_settings import call_isolated, check_settings, current_settings
 from paxos_ray.durable.runtime import method_calls
 from paxos_ray.durable.runtime.diagnostics.misuse import (
     check_arguments,
@@ -67,15 +69,18 @@ from paxos_ray.durable.runtime.state.pending_migrations import (
 )
 from paxos_ray.durable.runtime.state.storing import CACHE_SHARE, Instance, StateWriter
 from paxos_ray.durable.runtime.stored_schedules import ScheduleReader
+from paxos_ray.durable.runtime.transients import Transients
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import reduce_slotted
 from paxos_ray.durable.states.writers import Writers
+from paxos_ray.durable.transient import used_transients
 from paxos_ray.durable.workflow_contexts.checkpoints import Checkpoint
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.rows import CREATIONS
 from paxos_ray.machines.actors.schema.turn_keys import is_turn_key
+from paxos_ray.machines.classes.decorators import is_concurrent
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.context import current_context, runs_durable_actors
@@ -166,7 +171,8 @@ class Runner:
         self.island_id = client.island_id
         self.is_own: Mapping[IslandId, bool] = OwnIslands(client.island_id)
         self.states = StateWriter(client, self.code, deployment, full, self.warn)
-        self.loops = ActorLoops(self.code, self.package, self._notices)
+        self.transients = Transients(self.code, self.warn)
+        self.loops = ActorLoops(self.code, self.transients, self.package, self._notices)
         self.pending_migrations = PendingMigrations(deployment["cache_bytes"] // CACHE_SHARE)
         self.running: dict[Turn, ActorContext] = {}
         """The contexts of running turns, which tell the host what each turn is waiting for."""
@@ -228,14 +234,17 @@ class Runner:
         try:
             if self.code.shared.watches:
                 self.code.shared.enter(turn)
-            return self._call_method(turn, instance, context)
+            outcome = self._call_method(turn, instance, context)
+            if self.transients.constants:
+                outcome = self._with_constants(turn, instance, outcome)
+            return outcome
         except _UserError as wrapper:
             cause = for_user(wrapper.args[0], instance.object)
             reply = raised(cause)
-            self._drop(instance)
+            self._drop(turn, instance)
             return self._failed(turn, cause, encode_raised(reply), failure_of(reply))
         except BaseException as error:  # noqa: BLE001 - the turn must always finish
-            self._drop(instance)
+            self._drop(turn, instance)
             cause = _as_machine_error(error)
             return self._failed(turn, cause, encode_error(cause), format_error(cause))
         finally:
@@ -250,6 +259,8 @@ class Runner:
             current_collections.reset(collections_token)
             receiver.reset(receiver_token)
             collections.reader = None
+            if used_transients:
+                used_transients.pop(id(instance.object), None)
             if is_repeat:
                 del repeats[context]
             self._after_turn(turn, instance, context)
@@ -271,8 +282,12 @@ class Runner:
         Returns whether the actor is new or was migrated, in which case its state is not stored yet.
         """
         if stored := turn.actor.state:
-            was_migrated = load_actor(self, turn, instance, stored)
+            # Migrations and `__setstate__` must not change what the turn's method computes.
+            was_migrated = call_isolated(load_actor, self, turn, instance, stored)
             instance.is_stored = not was_migrated
+            if self.transients.constants:  # a query may have loaded a migration that is not stored
+                is_committed = not self.needs_migration(turn.actor)
+                self.transients.on_loaded(instance.object, turn.actor, is_committed)
             return was_migrated
         payload = turn.payload if turn.method in CREATIONS else None
         if (arguments := self.code.constructor_arguments(payload)) is None:
@@ -280,15 +295,16 @@ class Runner:
                 f"{self.name!r} have no actor with this key, and auto_create is off: call the "
                 "group's create(key, …) first"
             )
-        complete = partial(self.loops.complete, turn, instance)
         try:
-            create = partial(self.code.create, arguments, complete)
+            create = partial(self._create, turn, instance, arguments)
             hook = self.code.hosting.around
             instance.object = create() if hook is None else call_within(hook, create)
         except BaseException as error:  # noqa: BLE001 - any error goes to the caller
             raise _UserError(error) from None
         instance.note_collections(instance.object)
         instance.is_stored = False
+        if self.transients.constants:
+            self.transients.on_loaded(instance.object, turn.actor, is_committed=False)
         return True
 
     def needs_migration(self, actor: Actor) -> bool:
@@ -369,9 +385,13 @@ class Runner:
             function = _nothing
         as_loaded = None
         if instance.object is None:
+            if method in code.queries and is_concurrent(function):
+                self._keep_migration(turn)
             self.load(turn, instance)
             if turn.keyed is not None and function is not _nothing and is_turn_key(turn.keyed.key):
                 as_loaded = self.states.fingerprint(instance)  # not always the stored pickle
+        if self.transients.others:
+            used_transients[id(instance.object)] = set()
         before_query = None
         if method in code.queries and not only_loads:
             context._why_closed = f"{method} is a query"
@@ -412,6 +432,37 @@ class Runner:
             turn.is_unchanged = self.states.fingerprint(instance) == as_loaded
         return self.states.outcome(turn, instance, context, reply, before_query)
 
+    def _create(self, turn: Turn, instance: Instance, arguments: Arguments) -> Any:
+        """Run the constructor and return the new object."""
+        subject = f"the constructor of {self.code.name}"
+
+        async def checked(constructor: Awaitable[object]) -> None:  # its task has its own settings
+            in_task = current_settings()
+            await constructor
+            check_settings(in_task, subject)
+
+        before = current_settings()
+        actor = self.code.create(
+            arguments, lambda constructor: self.loops.complete(turn, instance, checked(constructor))
+        )
+        check_settings(before, subject)
+        return actor
+
+    def _keep_migration(self, query: Turn) -> None:
+        """Migrate a copy of the actor, so that a turn that passes the query stores what it saw."""
+        actor = query.actor
+        if actor.state and not self.states.cannot_store(query) and self.needs_migration(actor):
+            ActorMigration(self, query, actor.state).migrated_copy()
+
+    def _with_constants(self, turn: Turn, instance: Instance, outcome: Outcome) -> Outcome:
+        """Share the constants that a successful turn has built or discarded."""
+        if turn.is_cancelled or outcome.state == b"":
+            return outcome
+        if outcome.is_query:
+            self.transients.on_unchanged(instance.object, turn.actor)
+            return outcome
+        return outcome._replace(constants=self.transients.commit(instance.object))
+
     def _load_for_timer(self, turn: Turn, instance: Instance, context: ActorContext) -> bool:
         """Load the actor for a timer and return whether a migration cancelled the timer.
 
@@ -441,16 +492,19 @@ class Runner:
         turn.cause = Cause(error)
         return Outcome(reply, text, retry=retry)
 
-    def _drop(self, instance: Instance) -> None:
+    def _drop(self, turn: Turn, instance: Instance) -> None:
         """Drop an actor's object after a failure.
 
         Transient values can reference parts of the object, so they are dropped too. Because they
-        are expensive to recreate, an object that has any is kept if it is unchanged.
+        are expensive to recreate, an unchanged object loses only those that the turn has used.
         """
+        used = used_transients.pop(id(instance.object), ())
         is_costly = instance.is_stored and self.code.has_transients(instance.object)
-        if is_costly:
+        if is_costly and not turn.is_cancelled:
             was_undone = self.states.undo_if_unchanged(instance)
             if was_undone:
+                has_loop = instance.loop is not None
+                self.transients.on_undone(instance.object, turn.actor, used, has_loop)
                 return
         instance.object = None
         instance.is_stored = False

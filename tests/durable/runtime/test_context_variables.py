@@ -7,7 +7,7 @@ from contextvars import ContextVar
 
 import pytest
 
-from paxos_ray import step, workflow
+from paxos_ray import InvalidClass, hosted, step, transient, workflow
 from tests.durable.runs import ignores_unheard_errors
 from tests.support.soon import SOON_S
 
@@ -68,3 +68,75 @@ def test_an_attempt_has_the_precision_of_its_method_and_cannot_change_that(start
         return {"step": in_step, "method": decimal.getcontext().prec}
     """)
     assert run.result(SOON_S) == {"step": 10, "method": 10}
+
+
+def change_decimals(setting):
+    context = decimal.getcontext()
+    if setting == "rounding":
+        context.rounding = decimal.ROUND_HALF_UP
+    elif setting == "traps":
+        context.traps[decimal.Inexact] = True
+    elif setting == "context":
+        decimal.setcontext(decimal.Context(prec=3))
+    else:  # sets only flags
+        with decimal.localcontext(prec=3):
+            decimal.Decimal(1) / 3
+        decimal.Decimal(1) / 3
+
+
+class Till:
+    def __init__(self, setting):
+        change_decimals(setting)
+
+    def precision(self):
+        return decimal.getcontext().prec
+
+
+class AsyncTill(Till):
+    async def __init__(self, setting):
+        change_decimals(setting)
+
+
+@hosted(shared_loop=True)
+class SharedTill(AsyncTill):
+    pass
+
+
+@pytest.mark.parametrize("cls", [Till, AsyncTill, SharedTill])
+def test_a_constructor_must_restore_the_decimal_context(island, cls):
+    tills = island.actors("tills", cls, auto_create=False)
+    for setting in ("rounding", "traps", "context"):
+        with pytest.raises(InvalidClass, match=r"constructor of .*Till.*localcontext"):
+            tills.create(1, setting)
+    assert tills.create(1, "nothing").precision() == USUAL_PRECISION
+
+
+def test_a_hook_can_set_the_decimal_context_for_constructors_and_methods(island):
+    @hosted(around=lambda: decimal.localcontext(prec=5))
+    class HookedTill(Till):
+        pass
+
+    till = island.actors("tills", HookedTill, args=["nothing"])[1]
+    assert [till.precision(), till.precision()] == [5, 5]
+
+
+def test_a_method_does_not_see_the_decimal_context_of_a_migration(island):
+    def round_prices(till):
+        decimal.getcontext().prec = 3
+
+    island.actors("tills", Till, args=["nothing"])[1].precision()
+    tills = island.actors("tills", Till, args=["nothing"], migrate=round_prices)
+    assert tills[1].precision() == USUAL_PRECISION
+
+
+def test_a_transient_attribute_must_restore_the_decimal_context(island):
+    class Prices:
+        @transient
+        def rates(self):
+            change_decimals("rounding")
+
+        def read(self):
+            return self.rates
+
+    with pytest.raises(InvalidClass, match=r"`rates`.*localcontext"):
+        island.actors("prices", Prices)[1].read()

@@ -16,7 +16,7 @@ from typing import Final
 
 from paxos_ray.durable.data.protocol import NO_RESULT
 from paxos_ray.durable.host.current_mail import UNKNOWN
-from paxos_ray.durable.host.queries.queries_on_copies import QueriesOnCopies
+from paxos_ray.durable.host.queries.queries_on_copies import QueriesOnCopies, copy_of
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.turns.suspicious_turns import is_given_up
 from paxos_ray.durable.host.turns.turn_control import TurnControl
@@ -163,11 +163,8 @@ class LiveQueries:
             self._begin_copying(actor, run, page._replace(rows=rows))
 
     def _begin_copying(self, actor: Actor, run: ActiveRun, journal: RunPage | None) -> None:
-        copy = Actor(actor.key, actor.slot, actor.state, actor.version, dict(actor.timers))
-        copy.is_copy = True
+        copy = copy_of(actor)
         copy.instance = actor.instance
-        copy.commit = actor.commit
-        copy.tenant = actor.tenant
         turn = Turn(TurnKind.COPY, copy, 0, COPY_METHOD, run=run, journal=journal)
         self._copies.begin_copying(turn)
 

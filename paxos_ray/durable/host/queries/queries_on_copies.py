@@ -3,7 +3,8 @@
 A query is *concurrent* if it is marked with `waits=False`, or if its actor is occupied by a run,
 which can last for days. A concurrent query receives its own `Actor`: a copy with the state left by
 the last finished turn. It runs alongside the real actor's turns and never sees their unfinished
-changes.
+changes. A query that finds its actor idle starts as an ordinary turn, which needs no copy, and
+becomes concurrent only if it is slow and another turn arrives.
 
 Collection items are not copied, so the query reads them from the store. If a later turn has changed
 them by then, the query is *overtaken* and runs again on a new copy (see `item_reads`). A query with
@@ -14,6 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
 from math import inf
+from typing import Final
 
 from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.item_reads import ItemReads
@@ -23,6 +25,19 @@ from paxos_ray.durable.host.turns.suspicious_turns import host_crashed, is_given
 from paxos_ray.durable.host.turns.turn_control import TurnControl
 from paxos_ray.durable.host.turns.turn_kinds import CALLS
 from paxos_ray.durable.host.turns.turn_results import NOT_BEGUN, RunCopy
+
+QUICK_QUERY_S: Final = 0.05
+"""How long a concurrent query may delay its actor's turns, to save them from reloading it."""
+
+
+def copy_of(real: Actor) -> Actor:
+    """Return an actor with the state that `real` has after its last finished turn."""
+    copy = Actor(real.key, real.slot, real.state, real.version, dict(real.timers), is_copy=True)
+    copy.commit = real.commit  # the reply waits for this: rule "confirmed queries"
+    copy.buffers = real.buffers
+    copy.constants = real.constants
+    copy.tenant = real.tenant
+    return copy
 
 
 class QueriesOnCopies:
@@ -50,15 +65,34 @@ class QueriesOnCopies:
         if is_given_up(query):
             turns.record(query, host_crashed(query))
             return
-        real = query.actor
-        query.actor = Actor(real.key, real.slot, real.state, real.version, is_copy=True)
-        query.actor.buffers = real.buffers
-        query.actor.commit = real.commit  # the reply waits for this: rule "confirmed queries"
+        query.actor = copy_of(query.actor)
         query.began = turns.now
         self.items.add_copy(query)
         turns.scheduler.add(query)
         if query.was_overtaken:  # the real actor waits for it
             turns.scheduler.hurry(query)
+
+    def make_way(self, turn: Turn) -> None:
+        """Free the actor of a running turn if that is a slow query which others must not wait for.
+
+        The query continues on a copy and keeps its instance, so the next turn loads a new one.
+        """
+        real = turn.actor
+        if real.turn is not turn or not (real.queue or real.run_mail):
+            return
+        is_slow = self._turns.now - turn.timed_from >= QUICK_QUERY_S
+        if is_slow and self.is_concurrent(turn) and not turn.was_overtaken:
+            turn.actor = copy_of(real)
+            self.items.add_copy(turn)
+            real.turn = None
+            self._turns.cache.set_instance(real, None)
+            self._turns.advance(real)
+
+    def tick(self) -> None:
+        """Free the actors of the queries that have become slow."""
+        if any(self._runs_beside_turns.values()):
+            for turn in list(self._turns.scheduler.running):
+                self.make_way(turn)
 
     def begin_queued(self, actor: Actor, must_wait: Callable[[Turn], bool]) -> None:
         """Start an actor's queued concurrent queries, unless `must_wait` holds them back."""

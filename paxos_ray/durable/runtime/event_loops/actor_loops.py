@@ -24,6 +24,7 @@ from paxos_ray.durable.runtime.django_connections import (
 from paxos_ray.durable.runtime.event_loops.loops import Loops, discard, has_tasks, tasks_with
 from paxos_ray.durable.runtime.event_loops.process_loop import SharedTurn
 from paxos_ray.durable.runtime.state.storing import Instance
+from paxos_ray.durable.runtime.transients import Transients
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.workflows.task_threads import adopt_tasks
 
@@ -43,8 +44,11 @@ _TASK_WARNING: Final = (
 class ActorLoops:
     """The event loops for one actor class, `code`, from the user's `package`. Thread-safe."""
 
-    def __init__(self, code: ActorClass, package: str, notices: Notices) -> None:
+    def __init__(
+        self, code: ActorClass, transients: Transients, package: str, notices: Notices
+    ) -> None:
         self._code = code
+        self._transients = transients
         self._package = package
         self._notices = notices
         self._pool = Loops()
@@ -78,7 +82,7 @@ class ActorLoops:
         """Let the actor keep `loop` if it has transient values, or else reclaim the loop."""
         if instance.is_stored and self._has_left_tasks(instance, loop):
             self._notices.warn(f"{turn.method} {_TASK_WARNING}")
-        if self._code.has_transients(instance.object) and not self._pool.closed:
+        if self._transients.has_others(instance.object) and not self._pool.closed:
             if loop in self._kept:
                 return
             if len(self._kept) < MAX_KEPT_LOOPS:
@@ -87,11 +91,11 @@ class ActorLoops:
             # Discard the loop first, while the values still keep its tasks from being collected.
             discard(loop)
             instance.loop = None
-            for name in self._code.transients:  # they must not outlive their loop
+            for name in self._transients.others:  # they must not outlive their loop
                 vars(instance.object).pop(name, None)
             return
         instance.loop = None
-        if self._code.transients:  # old values' connections may still be registered with the loop
+        if self._transients.others:  # old values' connections may still be registered with the loop
             end = self._kept.get(loop, partial(discard, loop))
             end()
         else:
@@ -109,7 +113,7 @@ class ActorLoops:
         Transient values may have tasks of their own, such as a connection's reader. For a class
         with transient attributes, only tasks that reference the actor count.
         """
-        if self._code.transients:
+        if self._transients.others:
             return bool(tasks_with(asyncio.all_tasks(loop), instance.object))
         return has_tasks(loop)
 
