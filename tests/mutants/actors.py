@@ -10,7 +10,7 @@ from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.callers import Callers
 from paxos_ray.durable.host.item_reads import ItemReads
 from paxos_ray.durable.host.placeholders import Placeholders
-from paxos_ray.durable.host.queries.queries_on_copies import QueriesOnCopies
+from paxos_ray.durable.host.queries import queries_on_copies
 from paxos_ray.durable.host.schedules import Schedules
 from paxos_ray.durable.host.turns.outcomes import OutcomeRecorder
 from paxos_ray.durable.host.turns.turns import Turns
@@ -192,7 +192,7 @@ def cancelled_turn_counts(patch: pytest.MonkeyPatch) -> None:
 @mutant(QUERIES, ITEMS, run=actors)
 def concurrent_query_before_earlier_commits(patch: pytest.MonkeyPatch) -> None:
     """Confirmed queries: a query that runs concurrently with a turn exposes uncommitted state."""
-    plant(patch, QueriesOnCopies, "begin", "real.commit", "0")
+    plant(patch, queries_on_copies, "copy_of", "real.commit", "0")
 
 
 @mutant(ITEMS, run=actors)

@@ -38,7 +38,8 @@ from paxos_ray.durable.data.deployment_fields import (
     source_of,
 )
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.durable.transient import transient_names
+from paxos_ray.durable.hosted import hosting_of
+from paxos_ray.durable.transient import check_transients
 from paxos_ray.machines.actors.schema.rows import CREATE, plain
 from paxos_ray.machines.classes.call_digest import describe_parameters
 from paxos_ray.machines.classes.call_shapes import shapes_of
@@ -211,8 +212,7 @@ def check_class(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Non
     for method, function in functions_of(cls).items():
         if is_workflow(function) and is_query(function):
             raise InvalidClass(f"{name}.{method} cannot be both a workflow and a query")
-    if transient_names(cls) and not cls.__dictoffset__:
-        raise InvalidClass(f"{name} has transient attributes: add '__dict__' to its __slots__")
+    check_transients(cls, bool(hosting_of(cls).shared_loop))
     if not is_explicit(args):
         check_constructor(cls, args, kwargs, _CONSTRUCTOR_ADVICE)
 

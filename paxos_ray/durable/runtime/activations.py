@@ -446,9 +446,14 @@ def _retry_entry(payload: bytes) -> Entry:
 
 def _stored_actor(turn: Turn, loaded: LoadedRun) -> Outcome:
     """Return the outcome that stores the actor and its timers as the method left them."""
-    return loaded.runner.states.outcome(
+    runner = loaded.runner
+    outcome = runner.states.outcome(
         turn, loaded.instance, loaded.context, reply=NO_RESULT, before=None
     )
+    if runner.code.transients:
+        constants = cast(Runner, runner).transients.commit(loaded.instance.object)
+        return outcome._replace(constants=constants)
+    return outcome
 
 
 def _pass_on_cancellation(turn: Turn, execution: Execution) -> None:

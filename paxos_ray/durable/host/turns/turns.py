@@ -167,6 +167,8 @@ class Turns:
             self._nested_calls.add(turn)
         if actor.turn is None and not awaits_mail:
             self.advance(actor)
+        elif actor.turn is not None and actor.turn.method in self._queries:
+            self._copies.make_way(actor.turn)
 
     def _handle_store_message(self, turn: Turn) -> None:
         """Handle one of the three messages that the store addresses to the host. See `RESUME`.
@@ -455,6 +457,7 @@ class Turns:
             handover.waiting = {actor: at for actor, at in handover.waiting.items() if actor.queue}
             for actor in list(handover.waiting):
                 self.advance(actor)
+        self._copies.tick()
         self.scheduler.review()
         self._nested_calls.tick()
         self.runs.steps.tick(self.now)

@@ -94,6 +94,7 @@ class RunCopies:
         query.actor.state = made.state
         query.actor.buffers = made.buffers
         query.actor.version = made.runner.code.generation
+        query.actor.constants = made.constants or {}
         if made.runner is not self._runner:
             import_guard.set(made.runner.code.import_guard())  # each turn has its own context
         read = _overlay_changes(partial(self._runner.read_items, query), made.changes)
@@ -178,7 +179,8 @@ class RunCopies:
             current_context.reset(token)
         changes = Outcome(NO_RESULT, version=runner.code.generation, items=items)
         size += sum(size_of(part.keys, part.items) for each in below for part in each.items)
-        return RunCopy(runner, state, (*below, changes), size, buffers=buffers)
+        constants = runner.transients.for_copy(loaded.instance.object)
+        return RunCopy(runner, state, (*below, changes), size, buffers=buffers, constants=constants)
 
 
 def _try_loading(runner: Runner, packed: Packed) -> None:
@@ -202,6 +204,7 @@ def _activation_for(turn: Turn) -> Turn:
     known = turn.actor
     actor = Actor(known.key, known.slot, known.state, known.version, known.timers)
     actor.tenant = known.tenant
+    actor.constants = known.constants
     actor.buffers = known.buffers or turn.buffers
     replay = Turn.resumption(actor)
     replay.make_activation(ActiveRun(turn.run_id))
