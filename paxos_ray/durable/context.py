@@ -157,8 +157,9 @@ class ActorContext(CallingContext):
     #### Context variables
 
     Each call, message and run starts with no other context variables set and with the default
-    decimal precision. A step inherits both from its workflow method. However, all methods and steps
-    on a host share the host's threads, so they also share `threading.local` values.
+    decimal precision. A step inherits both from its workflow method. Each of them also has its own
+    torch gradient mode, which starts enabled. However, all methods and steps on a host share the
+    host's threads, so they also share `threading.local` values.
     """
 
     __slots__ = (

@@ -194,11 +194,11 @@ def query[F: Callable[..., Any]](
 
     #### Queries that do not wait
 
-    A query with `waits=False` runs on a copy of the actor. Each copy builds its own transient
-    attributes and runs the constructor or the migrations if their result is not stored yet. On
-    other actors, the query can call only queries with `waits=False`. It sees collections as they
-    were when it started. If a turn modifies items that the query is about to load, the query runs
-    again, and the actor's next turn waits for it.
+    On a busy actor, a query with `waits=False` runs on a copy. Each copy builds its own transient
+    attributes, except for constants, and runs the constructor or the migrations if their result is
+    not stored yet. On other actors, the query can call only queries with `waits=False`. It sees
+    collections as they were when it started. If a turn modifies items that the query is about to
+    load, the query runs again, and the actor's next turn waits for it.
 
     #### Live queries
 
