@@ -70,6 +70,10 @@ def pack_arguments(
     """
     arguments = args, kwargs
     buffer = None
+    if max_bytes is not None:
+        for argument in (*args, *kwargs.values()):  # copying gigabytes would take seconds
+            if type(argument) is bytes and len(argument) > max_bytes:
+                raise too_large(f"the arguments of {method} have over", max_bytes, max_bytes)
     try:
         if not kwargs and ATOMS.issuperset(map(type, args)):
             payload = pickle.dumps(arguments, 5)

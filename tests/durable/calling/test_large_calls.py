@@ -304,7 +304,7 @@ def test_a_call_that_fails_changes_nothing(island, depots, monkeypatch):
     with pytest.raises(paxos_ray.OperationFailed, match="free up disk space"):
         ann.make(SIZE)
     monkeypatch.setattr(large_values, "LARGE_BYTES", SIZE)
-    for argument in (LARGE, [range(1), LARGE]):
+    for argument in (LARGE, LARGE + b"!", [range(1), LARGE]):
         with pytest.raises(paxos_ray.TooLarge, match=r"arguments of take.*files"):
             ann.take(argument)
     with pytest.raises(paxos_ray.TooLarge, match=r"undone: its result.*files"):
