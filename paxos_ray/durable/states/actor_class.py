@@ -49,7 +49,7 @@ from paxos_ray.durable.data.deployment_fields import (
     layouts_of,
     source_of,
 )
-from paxos_ray.durable.data.values import plain_pickle
+from paxos_ray.durable.data.values import MESSAGE_BYTES, plain_pickle
 from paxos_ray.durable.hosted import hosting_of
 from paxos_ray.durable.states.answers import AnswerLoader
 from paxos_ray.durable.states.changed_types import ChangedTypes
@@ -342,7 +342,8 @@ class ActorClass:
         try:
             if payload.startswith(PLACEHOLDER):
                 payload = expand(self.client, payload)
-            if not self.needs_loader(payload):
+            # Searching large arguments for names would take longer than loading them.
+            if len(payload) <= MESSAGE_BYTES and not self.needs_loader(payload):
                 return pickle.loads(payload)  # type: ignore[no-any-return]
             args, kwargs = self._load_call(payload)
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
