@@ -10,6 +10,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import DurableDict, TooLarge, context, query, testing, workflow
+from paxos_ray.testing.local import server
 from tests.released.installed import SERVED, unpacked
 from tests.support.logged_errors import python_path
 
@@ -140,32 +141,31 @@ def test_a_query_that_creates_the_actor_does_not_store_its_gradients(island):
     assert 1 in trainers
 
 
-@pytest.mark.parametrize(("cache_bytes", "expected"), [(64 << 20, 1), (2 << 20, None)])
-def test_a_live_query_sees_the_gradients_that_fit(island, cache_bytes, expected, caplog):
-    trainer = island.actors("trainers", Trainer, args=(100_000,), cache_bytes=cache_bytes)[1]
+def test_gradients_count_toward_neither_state_bytes_nor_a_live_querys_limit(island):
+    trainer = island.actors("trainers", Trainer, args=(400_000,), cache_bytes=2 << 20)[1]
     trainer.backward()
+    island.kill_hosts()
+    trainer.backward()
+    assert trainer.saliency() == 3
     trainer.wait.start()
-    assert trainer.live_gradient() == expected
-    assert ("without its gradients" in caplog.text) == (expected is None)
+    assert trainer.live_gradient() == 2
 
 
-def test_a_state_that_fits_only_without_gradients_keeps_them_in_memory(island, caplog):
-    trainers = island.actors("trainers", Trainer, args=(200_000,))
-    for expected in (1, 2):
-        trainers[1].backward()
-        assert trainers[1].gradient() == expected
-    assert "without its gradients" in caplog.text
-    assert trainers.inspect(1).state_bytes < 900_000
-    assert trainers[1].step() == -2
+def test_at_the_old_level_gradients_that_do_not_fit_are_refused(monkeypatch):
+    monkeypatch.setattr(server, "LEVEL", 22)
+    with testing.island() as island:
+        trainer = island.actors("trainers", Trainer, args=(200_000,))[1]
+        trainer.step()
+        with pytest.raises(TooLarge, match=r"gradients.*feature level 23"):
+            trainer.backward()
+        assert trainer.gradient() is None
 
 
-@pytest.mark.parametrize(("size", "count"), [(600_000, 1), (400_000, 3)])
-def test_items_that_fit_only_without_gradients_are_stored(island, size, count, caplog):
-    trainer = island.actors("trainers", Trainers, args=(size, count))[1]
+def test_an_item_that_fits_only_without_its_gradients_is_refused(island):
+    trainer = island.actors("trainers", Trainers, args=(600_000,))[1]
     trainer.step()
-    trainer.backward()
-    assert trainer.gradient() is None
-    assert "without its gradients" in caplog.text
+    with pytest.raises(TooLarge, match="an item of a collection"):
+        trainer.backward()
 
 
 def test_inspection_shows_a_parameter_that_has_a_gradient(island):
@@ -184,6 +184,7 @@ class Trainer:
         self.view = self.weight.detach()[:1]
         self.optimizer = torch.optim.SGD([self.weight], lr=1)
         self.optimizer.label = "kept"
+        self.ballast = torch.zeros(50_000), bytes(200_000)
 
     def backward(self):
         self.weight.sum().backward()
@@ -193,9 +194,9 @@ class Trainer:
         return self.view.item(), self.optimizer.label
 
 if sys.argv[1] == "keep":
-    import paxos_ray.embedding.running
+    from paxos_ray.citizen import kept_level
 
-    paxos_ray.embedding.running.offered_level = lambda _: 21
+    kept_level.LEVEL = 22
 
 island = paxos_ray.embed("training", storage="state")
 trainers = island.actors("trainers", Trainer)
@@ -412,33 +413,23 @@ def test_a_mapped_array_gets_a_warning(island, tmp_path, caplog):
 
 
 @pytest.mark.parametrize(
-    ("make", "advice"),
+    "make",
     [
-        (lambda: torch.nn.Linear(1_600, 1_600), "model"),
-        (lambda: Trainer(2_500_000), "model"),
-        (lambda: linear_model.Ridge().fit(np.eye(2, 200_000), [0, 1]), "model"),
-        (lambda: torch.nn.LSTM(50, 50, 20).state_dict(), "model"),
-        (lambda: bytes(2_000_000), "value"),
-        (lambda: [torch.zeros(300_000)], "array"),
-        (lambda: pd.DataFrame(np.zeros((200_000, 1))), "array"),
+        lambda: torch.nn.Linear(1_600, 1_600),
+        lambda: linear_model.Ridge().fit(np.eye(2, 200_000), [0, 1]),
+        lambda: torch.nn.LSTM(50, 50, 40).state_dict(),
+        lambda: pd.DataFrame(np.zeros((200_000, 1))),
+        lambda: [torch.nn.Linear(2, 2), [np.zeros(100) for _ in range(2_000)]],
     ],
 )
-def test_the_advice_for_a_large_state_fits_what_is_large(island, make, advice):
-    with pytest.raises(TooLarge, match=f"If this {advice} never changes") as raised:
-        island.actors("keepers", Keeper)[1].keep(make)
-    assert ("DurableList" in str(raised.value)) == (advice != "model")
+def test_a_large_model_leaves_the_pickle_small(island, make):
+    keepers = island.actors("keepers", Keeper)
+    keepers[1].keep(make)
+    assert keepers.inspect(1).state_bytes < 200_000
 
 
-@pytest.mark.parametrize(("size", "could_fit"), [(1_000, True), (1_600, False)])
+@pytest.mark.parametrize(("size", "could_fit"), [(2 << 20, True), (9 << 20, False)])
 def test_a_higher_limit_is_suggested_only_if_it_could_help(island, size, could_fit):
     with pytest.raises(TooLarge) as raised:
-        island.actors("keepers", Keeper)[1].keep(lambda: torch.nn.Linear(size, size))
+        island.actors("keepers", Keeper)[1].keep(lambda: np.array(["x" * size], dtype=object))
     assert ("raise state_bytes" in str(raised.value)) == could_fit
-
-
-def test_many_small_items_next_to_a_model_belong_in_a_collection(island):
-    def agent():
-        return [torch.nn.Linear(2, 2), [np.zeros(100) for _ in range(2_000)]]
-
-    with pytest.raises(TooLarge, match="Keep data that grows"):
-        island.actors("keepers", Keeper)[1].keep(agent)

@@ -5,6 +5,8 @@ dollars. The program went to a release with `to_cents`, back, and forward again.
 in the first of these, and the old code wrote both states in the second.
 
 `actor-state-3` has a group of release 0.9.0, with an actor that has collections.
+
+`actor-state-4` has a group of release 0.19.0, with actors that have out-of-band buffers.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ import pytest
 
 from paxos_ray import PaxosError, testing
 from paxos_ray.durable.states.writers import Writers
+from tests.released import models
 from tests.released.groups import resume
 from tests.released.shop import HERE
 
@@ -38,3 +41,18 @@ def test_collections_are_read_and_changed(source_of):
         # The class of this item was never deployed, so it has only the bytecode of Python 3.11.
         with pytest.raises(PaxosError, match=r"Guest\.greet"):
             chat.greet()
+
+
+@pytest.mark.parametrize("library", ["builtins", "numpy"])
+def test_buffers_are_read_and_changed(library):
+    pytest.importorskip(library)
+    expected = models.Model()
+    expected.fill(library)
+    with testing.island() as island:
+        group = resume(island, models.FILE, models.Model)
+        assert "size=70000" in repr(group.inspect("builtins").attributes)
+        assert group[library].read() == expected.read()
+        group[library].change()
+        expected.change()
+        island.kill_hosts()
+        assert group[library].read() == expected.read()

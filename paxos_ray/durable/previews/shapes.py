@@ -47,4 +47,4 @@ def _parts(value: Any) -> Iterable[Any]:
         return value.values()
     if isinstance(value, list | tuple):
         return value
-    return *getattr(value, "values", ()), *getattr(value, "fields", {}).values()
+    return *getattr(value, "values", ()), *(getattr(value, "fields", None) or {}).values()

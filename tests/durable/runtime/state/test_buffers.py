@@ -2,7 +2,6 @@
 
 import copy
 import random
-from collections import deque
 from contextlib import contextmanager
 
 import pytest
@@ -13,79 +12,16 @@ from paxos_ray import (
     MigrationFailed,
     QueryWrites,
     TooLarge,
-    context,
-    query,
     testing,
-    workflow,
 )
 from paxos_ray.durable.data.buffer_index import BUFFERS, CHUNK_BYTES
-from paxos_ray.durable.host.turns.outcomes import OutcomeRecorder
 from paxos_ray.durable.states import state_splitting
-from paxos_ray.durable.states.state_buffers import Buffers
 from paxos_ray.machines.actors.turns import items as stored_items
 from paxos_ray.testing.local import server
+from tests.durable.boxes import MB, Box, Traffic, noise
 from tests.durable.runs import reaches
 
 np = pytest.importorskip("numpy")
-
-MB = 1 << 20
-
-
-def noise(size, seed=0):
-    return np.random.default_rng(seed).integers(0, 255, size, np.uint8)
-
-
-class Box:
-    def run(self, code):
-        exec(code, {"self": self, "np": np, "noise": noise, "deque": deque, "MB": MB})
-
-    def fail(self, code):
-        self.run(code)
-        raise ValueError("on purpose")
-
-    @query
-    def get(self, code):
-        return eval(code, {"self": self, "np": np, "noise": noise, "MB": MB})
-
-    @query(waits=False)
-    def peek(self, code):
-        return self.get(code)
-
-    @query(live=True)
-    def live(self, code):
-        return self.get(code)
-
-    @workflow
-    async def later(self, code):
-        self.run(code)
-        if await context().receive("go"):
-            raise ValueError("on purpose")
-
-
-class Traffic:
-    """Counts the chunks that hosts write, and how often they read an actor's buffers."""
-
-    def __init__(self, monkeypatch):
-        self._written = 0
-        self.reads = 0
-        record, read = OutcomeRecorder.record, Buffers.read
-
-        def counted_record(recorder, turn, outcome):
-            chunks = [each.items for each in outcome.items if each.collection == BUFFERS]
-            self._written += sum(map(len, chunks))
-            record(recorder, turn, outcome)
-
-        def counted_read(*args):
-            self.reads += 1
-            return read(*args)
-
-        monkeypatch.setattr(OutcomeRecorder, "record", counted_record)
-        monkeypatch.setattr(Buffers, "read", counted_read)
-
-    def chunks_of(self, box, code):
-        before = self._written
-        box.run(code)
-        return self._written - before
 
 
 @pytest.fixture
