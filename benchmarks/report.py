@@ -185,6 +185,11 @@ TARGETS = {
             for part in ("bytes", "runs")
             for target in _OF_A_FILLED_ISLAND
         ),
+        Target("large_state.row_over_saver", "change a row of 64 MB ÷ saver", "×", 0.25, True),
+        Target("large_state.query_over_allowance", "query ÷ (2 compares + a call)", "×", 1, True),
+        Target("large_state.gradient_over_files", "a 50 MB gradient ÷ 3 files", "×", 3, True),
+        Target("large_state.load_over_file", "load 64 MB ÷ unpickling a file", "×", 5, True),
+        Target("large_state.host_memory_over_state", "a host's memory ÷ state", "×", 2.5, True),
         Target("large_state.draw_over_plain", "draw 256 of 50,000 items ÷ plain", "×", 3, True),
         Target("large_state.add_over_plain", "add 1,000 such items ÷ plain", "×", 7, True),
         Target("disk.cold_over_warm_call", "actor on disk ÷ in its host, p50", "×", 2.5, True),

@@ -9,10 +9,12 @@ from rich.console import Console
 import paxos_ray
 from benchmarks.actors import launched
 from benchmarks.counters import local_ray
-from benchmarks.large_state import replay_buffer
+from benchmarks.large_state import arrays, replay_buffer
 from benchmarks.report import Report
 
 PARTS: dict[str, Callable[[Report, int, paxos_ray.Island, Path], None]] = {
+    "arrays": arrays.measure,
+    "gradient": arrays.measure_gradient,
     "replay-buffer": replay_buffer.measure,
 }
 """Each part receives the number of trials, the island and a directory on the island's disk."""

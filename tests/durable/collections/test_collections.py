@@ -257,7 +257,7 @@ def test_they_leave_an_actor_as_plain_values(island, chat):
         ("self.users[1.5] = 1", paxos_ray.InvalidArgument, "a key of a DurableDict"),
         ("self.users['a'] = bytes(5 << 20)", paxos_ray.TooLarge, "an item of"),
         ("self.users |= dict.fromkeys('abc', bytes(3 << 20))", paxos_ray.TooLarge, "several turns"),
-        ("self.log = [bytes(2 << 20)]", paxos_ray.TooLarge, r"DurableList.*`self\.log`"),
+        ("self.log = ['x' * (2 << 20)]", paxos_ray.TooLarge, r"DurableList.*`self\.log`"),
     ],
 )
 def test_what_cannot_be_stored_changes_nothing(chat, code, error, text):
@@ -288,7 +288,7 @@ def test_threads_of_a_turn_share_a_collection(island, chat):
 def test_warnings_come_before_a_state_is_too_large(chat, caplog):
     chat.do("self.lines = self.lines[-10:]")
     assert "`self.lines` was replaced by a plain list" in caplog.text
-    chat.do("self.lines.append(bytes(600_000))")
+    chat.do("self.lines.append('x' * 600_000)")
     assert "DurableDict; the largest attribute is `self.lines`" in caplog.text
 
 

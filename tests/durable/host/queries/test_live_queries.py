@@ -129,7 +129,7 @@ class Order:
             await self.task
             del self.task
         elif order == "large":
-            self.data = bytes(1 << 20)
+            self.data = "x" * (1 << 20)
             await go()
             del self.data
         elif order == "ask":

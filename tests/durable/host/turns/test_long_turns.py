@@ -67,7 +67,7 @@ class Job:
 
     def fail(self, how):
         if how == "large":
-            self.done.append(bytes(2 << 20))
+            self.done.append("x" * (2 << 20))
         elif how == "group":
             raise ExceptionGroup("tasks", [Declined(how)])
         else:
