@@ -3,19 +3,23 @@
 import asyncio
 import random
 import threading
+from itertools import count
 
 import pytest
 
 import paxos_ray
-from paxos_ray import context, query, step, workflow
+from paxos_ray import context, query, step, testing, workflow
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import ProcessLost
 from paxos_ray.durable.calling import large_calls, large_values
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.data import pieces
+from paxos_ray.durable.handles import ActorMethod
 from paxos_ray.handles.large_map import referenced_values
 from paxos_ray.local.server import CompletedCall
+from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
 from paxos_ray.machines.replica import idempotency
+from paxos_ray.testing.local import server
 from tests.durable import outside
 from tests.durable.ballast import SIZE
 from tests.durable.shops import TWO_DAYS
@@ -65,6 +69,14 @@ class Depot:
         other = context().actors["b"]
         return await step(relay)
 
+    @workflow
+    async def wait(self):
+        await context().receive("go")
+
+    @query(live=True)
+    def live(self, value):
+        return value
+
     @query
     def count(self):
         return self.calls, self.first
@@ -89,8 +101,8 @@ def keys_of(island):
     return [key for keys in referenced_values(island._client).values() for key in keys]
 
 
-def settles_at(island, count):
-    until(lambda: len(keys_of(island)) == count)
+def settles_at(island, keys):
+    until(lambda: len(keys_of(island)) == keys)
 
 
 class Network:
@@ -147,6 +159,39 @@ def test_a_reply_is_stored_until_it_is_confirmed(island, depots, monkeypatch):
     monkeypatch.setattr(island._client.link.value_stores, "read", None)  # the host has a copy
     assert depots["a"].echo(LARGE) == LARGE
     settles_at(island, 0)
+
+
+def test_a_call_behind_a_run_keeps_no_other_reply_stored(island, depots):
+    ann = depots["a"]
+    neighbor = next(depots[n] for n in count() if slot_of(encode_key(n)) == slot_of("sa"))
+    run = ann.wait.start()
+    waiting = ann.take.remote(LARGE)
+    assert ann.live(LARGE) == neighbor.echo(LARGE) == LARGE
+    settles_at(island, 0)
+    run.signal("go")
+    assert waiting.result(SOON_S) == SIZE
+
+
+def test_more_replies_than_a_host_buffers_all_arrive(depots):
+    responses = [depots[n % 2].noise.remote(2 * SIZE) for n in range(6)]
+    assert [len(response.result(SOON_S)) for response in responses] == [2 * SIZE] * 6
+
+
+def test_below_their_feature_level_large_calls_are_rejected(monkeypatch):
+    monkeypatch.setattr(server, "LEVEL", 22)
+    with testing.island() as island:
+        ann = island.actors("depots", Depot)["a"]
+        with pytest.raises(paxos_ray.UpgradeNeeded):
+            ann.take(LARGE)
+        with pytest.raises(paxos_ray.TooLarge, match="its result"):
+            ann.make(SIZE)
+        assert ann.count() == (0, 0)
+
+
+def test_a_caller_that_takes_a_workflow_for_a_method_starts_no_run(depots, monkeypatch):
+    monkeypatch.setattr(ActorMethod, "_starts_run", lambda _: False)
+    with pytest.raises(paxos_ray.TooLarge, match="now a workflow"):
+        depots["a"].relay_in_step(LARGE)
 
 
 def test_calls_and_messages_keep_their_order(depots):
