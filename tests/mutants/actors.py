@@ -81,8 +81,8 @@ def message_removed_by_a_later_commit(patch: pytest.MonkeyPatch) -> None:
 @mutant(ORDER, run=actors)
 def call_after_a_gap_admitted(patch: pytest.MonkeyPatch) -> None:
     """Numbered calls: a host admits each call once, on arrival, even after a gap."""
-    rule = "stream.next in stream.arrived:\n        call = stream.arrived.pop(stream.next)"
-    bug = "stream.arrived:\n        call = stream.arrived.pop(min(stream.arrived))"
+    rule = "stream.next in stream.arrived:\n        call = stream.arrived[stream.next]"
+    bug = "stream.arrived:\n        call = stream.arrived[min(stream.arrived)]"
     plant(patch, Callers, "admit", rule, bug)
     seen = "self.__dict__.setdefault('seen', set())"
     bug = f"if call.number > stream.mark and (stream, call.number) not in {seen}"
