@@ -23,7 +23,8 @@ def refuse_early_variables(cls: type, variables: Collection[str]) -> None:
     if not variables:
         return
     survey = survey_of(cls)
-    owners = {(each.__module__, each.__qualname__) for each in (*survey.classes, *survey.functions)}
+    code: list[type | FunctionType] = [*survey.classes, *survey.functions]
+    owners = {(each.__module__, each.__qualname__) for each in code}
     for module, name, variable in _early_reads(variables):
         if (module, name.rpartition(".")[0]) in owners or any(
             _refers_to(function, sys.modules[module], name) for function in survey.functions
