@@ -111,8 +111,8 @@ class IslandActors(IslandObjects):
             attempts: How many times to try a message before it becomes a dead letter. Defaults to
                 10.
             max_waiting: The maximum number of waiting and dead messages. Defaults to one million.
-            state_bytes: The maximum size of an actor's pickled state, up to 8 MiB. Defaults to 1
-                MiB.
+            state_bytes: The maximum size of an actor's pickled state, up to 8 MiB. Arrays,
+                tensors and large `bytes` have a separate limit of 1 GiB. Defaults to 1 MiB.
             cache_bytes: How much of a host's memory actors can use before they are evicted.
                 Defaults to 256 MiB.
             idle_s: How long an actor can be idle before it is evicted from a host's memory, in

@@ -216,7 +216,7 @@ def query[F: Callable[..., Any]](
     If `self` cannot be pickled or the replay fails, the query raises `CannotSnapshot` and the run
     continues. Keep tasks, futures and asyncio locks in local variables or in `transient`
     attributes, which the copy rebuilds. If the copy is larger than a quarter of `cache_bytes`, the
-    query raises `TooLarge`.
+    query raises `TooLarge`. Arrays, tensors and large `bytes` do not count.
     """
     if type(waits) is not bool:
         raise InvalidClass(f"waits must be True or False, not {waits!r}")
