@@ -15,6 +15,7 @@ from paxos_ray.simulation.workloads.admission_schedule import AdmissionSchedule
 from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
 from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
+from paxos_ray.simulation.workloads.pack_schedule import PackSchedule
 from paxos_ray.simulation.workloads.pinned_schedule import PinnedSchedule
 from paxos_ray.simulation.workloads.rate_schedule import RateSchedule
 from paxos_ray.simulation.workloads.request_schedule import RequestSchedule
@@ -59,6 +60,7 @@ class Workload(StrEnum):
     REQUESTS = "requests"  # like `WORKFLOWS`, with callers that join runs and wait for replies
     STORED = "stored"  # actor workloads with a second replica on a state file, and some upgrades
     RATES = "rates"  # share a rate limiter in sessions
+    PACKS = "packs"  # like `ACTORS`, with item changes that bypass the log
 
     @property
     def has_citizens(self) -> bool:
@@ -91,6 +93,7 @@ _ON_ONE_LOG: dict[Workload, Callable[[int, Callable[[str], None] | None], ActorS
     Workload.PINNED: PinnedSchedule,
     Workload.RETENTION: RetentionSchedule,
     Workload.REQUESTS: RequestSchedule,
+    Workload.PACKS: PackSchedule,
     Workload.STORED: _stored_schedule,
 }
 _SCHEDULES = {

@@ -3,18 +3,20 @@
 The log contains only a value's `Content`: its digest and size. Citizens store the bytes in pieces.
 
 The bytes consist of the number of buffers, their sizes and the buffers themselves. The first buffer
-is a pickle, and the rest are the large parts that it refers to, which avoids copying arrays.
+is a pickle, and the rest are the large parts that it refers to, which avoids copying arrays. Only a
+pack of items differs: it starts with `PACK_HEADER`, whereas that number starts with a zero byte.
 """
 
 import pickle
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
-from hashlib import blake2b
+from hashlib import blake2b, sha256
 from typing import Any, NamedTuple, Self
 from urllib.parse import unquote
 
 from paxos_ray.machines.actors.runs import values as run_values
+from paxos_ray.machines.actors.schema.pack_rows import PACK_HEADER
 from paxos_ray.machines.pickling.by_value import pack_in_parts
 
 REFERENCES_MAP = run_values.REFERENCES_MAP
@@ -41,7 +43,7 @@ class Content(NamedTuple):
     """The identity of a value's bytes. Identical bytes are stored only once.
 
     Attributes:
-        id: The BLAKE2b hex digest.
+        id: The hex digest: BLAKE2b, or truncated SHA-256 for a pack.
         size: The number of bytes.
         piece_bytes: The size of the pieces that the bytes are stored in.
     """
@@ -193,10 +195,13 @@ def parts_of(
 
 def digest_of(parts: Iterator[bytes] | Sequence[bytes | memoryview]) -> str:
     """Return the digest of the concatenated parts. See `Content`."""
-    total = blake2b(digest_size=20)
-    for part in parts:
+    rest = filter(len, parts)
+    first = next(rest, b"")
+    # Packs are written at a high rate, and most processors compute SHA-256 in hardware.
+    total = sha256(first) if first[:1] == PACK_HEADER[:1] else blake2b(first, digest_size=20)
+    for part in rest:
         total.update(part)
-    return total.hexdigest()
+    return total.hexdigest()[:40]
 
 
 def _aligned(offset: int) -> int:

@@ -27,7 +27,7 @@ from paxos_ray.durable.host.turns.failures import failure
 from paxos_ray.durable.host.turns.packing import Pack, Packer
 from paxos_ray.durable.host.turns.turn_kinds import TurnKind
 from paxos_ray.durable.host.turns.turn_results import Outcome
-from paxos_ray.machines.actors.schema.pack_rows import Survivors
+from paxos_ray.machines.actors.schema.pack_rows import NONCE_BYTES, Survivors
 from paxos_ray.machines.errors import IslandFull, TurnCancelled
 from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline
@@ -80,7 +80,7 @@ class ItemPacker:
         if not (is_due and is_stored) or self._client.level < Feature.PACKED_ITEMS:
             return outcome
         loans: list[Loan] = []
-        new_nonce = partial(os.urandom, packing.NONCE_BYTES)
+        new_nonce = partial(os.urandom, NONCE_BYTES)
         packer = Packer(packing.SIZES, new_nonce, partial(self._lend, turn, outcome, loans))
         try:
             survivors = self._survivors(turn, outcome)

@@ -114,7 +114,8 @@ class HostProcess(Process):
     def _use_collections(self, turn: Turn, work: CollectionTurn) -> None:
         def on_page(request: PageRequest, page: ItemsPage | None) -> None:
             if page is not None:
-                work.pages[request] = page
+                if (resolved := self._resolve(page)) is not None:
+                    work.pages[request] = resolved
                 self.after(self.island.delay("slow turn") // 8, self._use_collections, turn, work)
 
         if turn.is_cancelled:
@@ -129,6 +130,10 @@ class HostProcess(Process):
         else:
             outcome = self.island.ledger.run(turn, self.clock.now, self.version)
             self._finish(turn, work.finish(outcome))
+
+    def _resolve(self, page: ItemsPage) -> ItemsPage | None:
+        """Return a page as a turn sees it, or None if it must be read again."""
+        return page
 
     def _finish(self, turn: Turn, outcome: Outcome) -> None:
         island, ledger = self.island, self.island.ledger

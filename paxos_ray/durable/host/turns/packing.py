@@ -7,18 +7,18 @@ This module does no I/O. `runtime.item_packer` and the simulator store the packs
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import compress
-from typing import Final, NamedTuple
+from typing import NamedTuple
 from zlib import crc32
 
 from paxos_ray.durable.collections.ranges import Ranges
 from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, StoredItem, size_of
-from paxos_ray.machines.actors.schema.pack_rows import POINTER_BYTES, Pointer, Survivors
-
-HEADER: Final = b"paxos_ray pack 1"
-"""A pack starts with this format marker, followed by `NONCE_BYTES` random bytes and the items."""
-
-NONCE_BYTES: Final = 16
+from paxos_ray.machines.actors.schema.pack_rows import (
+    PACK_HEADER,
+    POINTER_BYTES,
+    Pointer,
+    Survivors,
+)
 
 
 class PackSizes(NamedTuple):
@@ -89,7 +89,7 @@ class Packer:
                 start, size = end, 0
 
     def _write(self, items: list[StoredItem]) -> tuple[bytes, ...]:
-        parts = [HEADER + self._new_nonce(), *(item.packed for item in items)]
+        parts = [PACK_HEADER + self._new_nonce(), *(item.packed for item in items)]
         digest = self._store(parts)
         size = sum(map(len, parts))
         offset = len(parts[0])

@@ -7,6 +7,11 @@ from typing import Final, NamedTuple, Self
 PACKED: Final = -1
 """The `version` of an `ItemsRow` or `StoredItem` that contains pointers instead of pickles."""
 
+PACK_HEADER: Final = b"paxos_ray pack 1"
+"""A pack starts with this format marker, followed by `NONCE_BYTES` random bytes and the items."""
+
+NONCE_BYTES: Final = 16
+
 _POINTER: Final = Struct(">B20sIIIIq")
 _MARK: Final = 0xFF  # no pickle starts with this byte
 
