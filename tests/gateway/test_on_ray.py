@@ -9,6 +9,7 @@ import httpx
 import pytest
 
 import paxos_ray
+from paxos_ray.durable.deploy.default_hosts import default_hosts
 from tests.gateway import own_island
 from tests.remote_clients.orders import Item, Order, OutOfStock
 from tests.remote_clients.shop import Shop
@@ -51,6 +52,11 @@ def island(direct, gateway):
 def test_a_process_on_ray_learns_that_an_address_without_the_scheme_was_ignored(gateway):
     with pytest.raises(paxos_ray.UnknownIsland, match=r"ignored `address`.*paxos-ray://"):
         paxos_ray.attach("bank", address=f"127.0.0.1:{gateway.port}")
+
+
+def test_a_client_learns_that_the_cluster_has_no_space_for_two_gpu_hosts(island):
+    client = island.map("any").client
+    assert default_hosts(client, {"num_gpus": 1}, is_new=True) == 1
 
 
 def test_actors_and_runs(island):
