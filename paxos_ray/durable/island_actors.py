@@ -263,8 +263,8 @@ class IslandActors(IslandObjects):
 
         #### Shared mutable state
 
-        Hosts report calls that modify a class attribute or a default argument. In a source
-        deployment, they check only the actor's own class. Hosts that run a pickled class also warn
+        A call that modifies a class attribute or a default argument fails with `ConstantChanged`,
+        unless the attribute is a `ClassVar` or starts as None. Hosts that run a pickled class warn
         if a global list, dict or set is modified, or if a global variable is assigned. A global
         that starts as None or `{}` is treated as a cache.
         """

@@ -305,7 +305,7 @@ class IslandStatus:
     - Work has waited 30 s behind a long turn or a failing message, for a host thread, or for the
       island to respond to its host.
     - A migration has failed.
-    - A call has modified a class attribute or a default argument, or a host has imported a
+    - A class attribute or a default argument has a lasting change, or a host has imported a
       different version of a module than the one deployed. The next deployment clears the alarm.
     - A host cannot start, or its process is alive but has not responded for 30 s. If you kill that
       process, its unfinished work runs again on another host.
