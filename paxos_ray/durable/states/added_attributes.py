@@ -66,7 +66,7 @@ def library_subclass(cls: type) -> _Subclass | None:
 
 def added_attributes(value: Any) -> dict[str, Any]:
     """Return the attributes of a `library_subclass`'s instance that are not the library's."""
-    cls: type = type(value)
+    cls: Any = type(value)
     if (subclass := library_subclass(cls)) is None:
         return {}
     state: Any = object.__getstate__(value)
