@@ -166,15 +166,14 @@ class Constant:
     def _examine(self, actor: object, value: object) -> None:
         """Set `holds_state`, or raise `InvalidClass` if the value refers to the actor."""
         parts = mutable_parts([value], actor)
-        modules = {str(type(part).__module__) for part in parts.values()}
-        if id(actor) in parts or any(module.startswith(COLLECTIONS) for module in modules):
+        modules = {str(type(part).__module__) for part in parts.objects.values()}
+        if id(actor) in parts.objects or any(module.startswith(COLLECTIONS) for module in modules):
             raise InvalidClass(
                 f"the constant `{self._name}` refers to `self` or one of its collections, which a "
                 "rollback replaces. Give it the values that it needs instead of `self` or a "
                 "method, or remove constant=True"
             )
-        state = mutable_parts(gc.get_referents(actor), actor) if parts else {}
-        self.holds_state = not parts.keys().isdisjoint(state)
+        self.holds_state = parts.overlap(mutable_parts(gc.get_referents(actor), actor))
 
 
 def _inputs_of(make: Callable[[Any], Any], actor: object) -> _Inputs | None:
@@ -204,7 +203,7 @@ def _attributes_read(method: CodeType) -> tuple[str, ...] | None:
         # Some instructions name two variables. The second ends up on top of the stack.
         argument = instruction.argval
         variables = argument if type(argument) is tuple else (argument,)
-        if "FAST" in instruction.opname and own in variables:
+        if instruction.opcode in dis.haslocal and own in variables:
             if following.opname != "LOAD_ATTR" or own in variables[:-1]:
                 return None
             names.append(following.argval)

@@ -10,7 +10,7 @@ from contextvars import Context
 from enum import Enum
 from pathlib import PurePath
 from types import CodeType, FrameType, FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.values.scalar_types import ATOMS
 
@@ -24,38 +24,58 @@ _NOT_OWNED: Final = (
 )
 
 
-def mutable_parts(values: Iterable[object], actor: object) -> dict[int, object]:
-    """Return the mutable objects that `values` contain or refer to, by ID.
+class Parts(NamedTuple):
+    """The mutable parts of a value.
 
-    The result may include `actor`, but the search does not continue through it. Arrays and tensors
-    also appear under the address of their memory, which their views share.
+    Attributes:
+        objects: The objects, by ID.
+        memory: The start and end addresses of the data in arrays and tensors, which views share.
     """
+
+    objects: dict[int, object]
+    memory: list[tuple[int, int]]
+
+    def overlap(self, other: Parts) -> bool:
+        """Return whether changing one of two values could change the other."""
+        spans = [(*span, side) for side, each in enumerate((self, other)) for span in each.memory]
+        ends = [0, 0]  # the highest address on each side so far
+        for start, end, side in sorted(spans):
+            if start < min(end, ends[1 - side]):
+                return True
+            ends[side] = max(ends[side], end)
+        return not self.objects.keys().isdisjoint(other.objects)
+
+
+def mutable_parts(values: Iterable[object], actor: object) -> Parts:
+    """Return what `values` contain or refer to. The search includes `actor`, but ends there."""
     array: Any = getattr(sys.modules.get("numpy"), "ndarray", ())
     tensor: Any = getattr(sys.modules.get("torch"), "Tensor", ())
-    parts: dict[int, object] = {}
+    parts = Parts({}, [])
     seen: dict[int, object] = {}  # holding an object keeps its ID from being reused
     pending: list[Any] = list(values)
     while pending:
         value = pending.pop()
-        kind = type(value)
+        kind: Any = type(value)
         if kind in ATOMS or id(value) in seen:
             continue
         seen[id(value)] = value
         if value is actor:
-            parts[id(value)] = value
+            parts.objects[id(value)] = value
         elif kind is FunctionType:  # without its global variables
             pending += value.__closure__, value.__defaults__, value.__kwdefaults__
         elif _is_owned(kind):
             pending += gc.get_referents(value)
             is_tracked_by_identity = kind.__hash__ is object.__hash__ and gc.is_tracked(value)
             if kind.__hash__ is None or is_tracked_by_identity:
-                parts[id(value)] = value
+                parts.objects[id(value)] = value
             if issubclass(kind, array):  # the garbage collector does not look into arrays
-                parts[value.__array_interface__["data"][0]] = value
+                parts.memory.append(sys.modules["numpy"].lib.array_utils.byte_bounds(value))
                 pending += value.base, value.tolist() if value.dtype.hasobject else None
             elif issubclass(kind, tensor):
                 with suppress(RuntimeError):  # a sparse tensor has no single storage
-                    parts[value.untyped_storage().data_ptr() or id(value)] = value
+                    storage = value.untyped_storage()
+                    if start := storage.data_ptr():
+                        parts.memory.append((start, start + storage.nbytes()))
     return parts
 
 

@@ -414,8 +414,6 @@ class Diary:
 
     def write(self, line: str) -> list[str]:
         pen = self.pen
-        if line == "refused":
-            raise Refused
         pen.lines.append(line)
         if line == "undone":
             raise Refused
@@ -434,9 +432,10 @@ def test_a_transient_attribute_is_made_once_for_each_load(island: LocalIsland) -
     diary = island.actors("diaries", Diary)["ann"]
     assert [diary.write("a"), diary.write("b")] == [["a"], ["a", "b"]]
     island.kill_hosts()
-    for _ in range(2):
-        with pytest.raises(Refused):
-            diary.write("refused")
+    diary.write("c")
+    with pytest.raises(TypeError):
+        diary.write()  # a failed turn that does not use it
+    diary.write("d")
     assert outside.notes == ["pen", "pen"]
 
 

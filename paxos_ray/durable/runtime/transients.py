@@ -127,18 +127,17 @@ class Transients:
         if not (affected and unused):
             return affected
         parts = {
-            name: mutable_parts([attributes.get(name)], instance).keys()
-            for name in (*affected, *unused)
+            name: mutable_parts([attributes.get(name)], instance) for name in affected | unused
         }
-        if any(id(instance) in parts[name] for name in affected):  # it leads to all the others
+        with_actor = {name for name, each in parts.items() if id(instance) in each.objects}
+        if affected & with_actor:  # the actor leads to all the others
             return affected | unused
 
         def are_connected(name: str, other: str) -> bool:
             # A library may hold a value where the garbage collector cannot see it.
-            is_built_from = _may_read(self.others[name], other) or _may_read(
-                self.others[other], name
-            )
-            return is_built_from or id(instance) in parts[name] or bool(parts[name] & parts[other])
+            builders = self.others
+            is_built_from = _may_read(builders[name], other) or _may_read(builders[other], name)
+            return is_built_from or name in with_actor or parts[name].overlap(parts[other])
 
         pending = list(affected)
         while pending:
