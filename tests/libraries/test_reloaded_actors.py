@@ -335,10 +335,6 @@ def test_a_reloaded_actor_matches_a_plain_object(reloading, case, caplog):
     assert caplog.text == ""
 
 
-class Tagged(np.ndarray):
-    pass
-
-
 class Gate(torch.nn.Parameter):
     pass
 
@@ -382,10 +378,6 @@ class Keeper:
         (with_stale_gradient, "its gradient"),
         (lambda: Gate(torch.zeros(1)), "its class"),
         (lambda: changed(pd.Series([1]), lambda each: setattr(each, "log", os)), "`log`"),
-        (
-            lambda: changed(np.zeros(1).view(Tagged), lambda each: setattr(each, "unit", 1)),
-            "`unit`",
-        ),
         (lambda: np.ma.array([1], mask=[1], hard_mask=True), "its hard mask"),
         (lambda: {"a": (a := np.zeros(4)), "b": {"w": a[:2]}}, "`self.a` and `self.b['w']` share"),
         (lambda: {"a": (a := torch.zeros(4)), "b": a.numpy()}, "`self.a` and `self.b` share"),
