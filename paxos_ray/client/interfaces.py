@@ -123,7 +123,7 @@ class ValueStores(Protocol):
         """Request a piece from a citizen. The result is None unless it has the whole value."""
 
     def ask(self, id: str, request: ReadValueParts | ArchiveValue) -> RemoteCall:
-        """Send a request to a citizen."""
+        """Send a request to a citizen. Unlike the other methods, this may block."""
 
 
 class Environments(Protocol):

@@ -8,14 +8,21 @@ from typing import Any, NamedTuple, cast, override
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import CallFailed, RemoteCall, ValueStores
 from paxos_ray.embedding.command_calls import Request
-from paxos_ray.local.server import Done, IslandEndpoint, LocalCall, settle
+from paxos_ray.local.server import (
+    CompletedCall,
+    Done,
+    IslandEndpoint,
+    LocalCall,
+    outcome_of,
+    settle,
+)
 from paxos_ray.remote_clients.attached_proxy import ClientLink
 from paxos_ray.remote_clients.island_proxy import IslandProxy
 from paxos_ray.retry import spawn
 from paxos_ray.wire import calls
 from paxos_ray.wire.calls import Call
 from paxos_ray.wire.errors import PaxosError
-from paxos_ray.wire.large_values import Content
+from paxos_ray.wire.large_values import Content, parts_of
 from paxos_ray.wire.messages import ReplicaRoster
 from paxos_ray.wire.requests import ArchiveValue, ReadValueParts
 
@@ -53,6 +60,9 @@ class GatewayLink(ClientLink):
         return _Citizen(cast(IslandProxy, self._server), id)
 
 
+_PIECE_TIMEOUT_S = 30.0
+
+
 class GatewayValueStores(ValueStores):
     """Transfers large values through a gateway. Each piece is uploaded once for all voters."""
 
@@ -83,7 +93,17 @@ class GatewayValueStores(ValueStores):
 
     @override
     def ask(self, id: str, request: ReadValueParts | ArchiveValue) -> RemoteCall:
-        return self._proxy.start(Request.of(calls.request(*request.plain()), id))
+        # A gateway forwards no requests to citizens on Ray, so this waits for whole pieces.
+        assert isinstance(request, ReadValueParts), "only hosts archive, and they use no gateway"
+        content = Content(*request.content)
+
+        def read(number: int) -> bytes:
+            piece: bytes | None = self.read(id, content, number).wait(_PIECE_TIMEOUT_S)
+            if piece is None:
+                raise CallFailed(f"citizen {id} does not have the value")
+            return piece
+
+        return CompletedCall(*outcome_of(parts_of, content, request.spans, read))
 
     async def _upload(self, request: Request, futures: dict[str, Future[Any]]) -> None:
         try:

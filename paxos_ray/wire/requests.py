@@ -315,7 +315,7 @@ class WriteErasure(Request[tuple[Any, ...] | None], entry=CITIZEN_ENTRY, is_forw
     awaited: Position
 
 
-class ReadValueParts(Request[list[bytes]], entry=CITIZEN_SIDE_ENTRY, is_forwarded=True):
+class ReadValueParts(Request[list[bytes]], entry=CITIZEN_SIDE_ENTRY):
     """Asks for parts of the large value with these `Content` fields, by offset and length.
 
     The response is empty unless the citizen has the value. The caller must verify the parts.
@@ -325,7 +325,7 @@ class ReadValueParts(Request[list[bytes]], entry=CITIZEN_SIDE_ENTRY, is_forwarde
     spans: tuple[tuple[int, int], ...]
 
 
-class ArchiveValue(Request[str], entry=CITIZEN_SIDE_ENTRY, is_forwarded=True):
+class ArchiveValue(Request[str], entry=CITIZEN_SIDE_ENTRY):
     """Asks the citizen to archive the large value with these `Content` fields, if it is on duty.
 
     The value need not be referenced yet. Repeat the request while the response is `PENDING`.

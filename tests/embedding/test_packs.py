@@ -5,6 +5,7 @@ import threading
 
 import pytest
 
+import paxos_ray
 from paxos_ray.citizen.freed_packs import FreedPacks
 from paxos_ray.core.log import NOTHING
 from paxos_ray.durable.host.turns import packing
@@ -42,6 +43,8 @@ def test_replaced_packs_are_deleted_at_once_and_current_ones_survive_a_restart(e
         island.actors("blocks", Blocks)["a"].write(KEYS, seed)
     until(lambda: has_only_current_packs(island, tmp_path / "state"))
     island.shutdown()
+    (stored,) = paxos_ray.stored_islands(tmp_path / "state", check=True)
+    assert stored.problem is None
     island = embed()
     blocks = island.actors("blocks", Blocks)
     assert blocks["a"].digest() == state(4)
@@ -67,6 +70,8 @@ def test_a_backup_has_the_packs_that_are_replaced_while_it_is_written(embed, tmp
     until(lambda: has_only_current_packs(island, tmp_path / "state"))
     copy = embed("copy", storage=tmp_path / "copy", from_backup=backup.url, hold=False)
     assert copy.actors("blocks", Blocks)["a"].digest() == state(0)
+    copy.actors("blocks")["a"].write(KEYS, 2)
+    until(lambda: value_files(tmp_path / "copy" / "copy") == [pack_sizes(copy)])
 
 
 def test_an_archive_restores_every_version(embed, tmp_path):
@@ -79,6 +84,7 @@ def test_an_archive_restores_every_version(embed, tmp_path):
         positions.append(position_of(island))
     until(lambda: has_only_current_packs(island, tmp_path / "state"))
     island.shutdown()
+    assert not paxos_ray.verify(archive).problems
     for seed, at in enumerate(positions):
         copy = embed(f"copy{seed}", storage=tmp_path / "copy", from_backup=archive, at=at)
         assert copy.actors("blocks").inspect_items("a", "blocks", limit=1) == {0: block(0, seed)}

@@ -56,11 +56,6 @@ class PackUse(NamedTuple):
     size: int
     live: int
 
-    @property
-    def is_sparse(self) -> bool:
-        """Whether more than half of the pack is garbage."""
-        return 2 * self.live < self.size
-
 
 class PackKeys(NamedTuple):
     """The keys of the items that a pack was written with."""

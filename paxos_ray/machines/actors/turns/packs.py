@@ -33,10 +33,11 @@ class PackReferences(Protocol):
 class ActorPacks:
     """The packs of all actors of a group."""
 
-    __slots__ = ("_keys", "_uses", "values")
+    __slots__ = ("_keys", "_sparse", "_uses", "values")
 
     def __init__(self, tables: Tables) -> None:
         self._uses = tables.packs
+        self._sparse = tables.sparse_packs
         self._keys = tables.pack_keys
         self.values: PackReferences = None  # type: ignore[assignment]
         """Set when the store is connected."""
@@ -67,13 +68,17 @@ class ActorPacks:
         for name, _ in list(self._uses.items(*span(*prefix))):
             self._free(name)
 
+    def has_any(self, collection: _Name) -> bool:
+        """Return whether a collection has packed items."""
+        return any(self._uses.items(*span(*collection)))
+
     def live_bytes(self, collection: _Name) -> int:
         """Return the size of a collection's packed items."""
         return sum(use.live for _, use in self._uses.items(*span(*collection)))
 
     def sparse(self, key: str) -> Iterator[tuple[_PackName, PackUse]]:
-        """Iterate over an actor's sparse packs."""
-        return (row for row in self._uses.items(*span(key)) if row[1].is_sparse)
+        """Iterate over an actor's *sparse* packs, of which more than half is garbage."""
+        return ((name, self._uses[name]) for name, _ in self._sparse.items(*span(key)))
 
     def keys_in(self, name: _PackName) -> tuple[str, ...]:
         """Return the keys that a pack was written with. Some may have other values by now."""
