@@ -43,8 +43,6 @@ def test_replaced_packs_are_deleted_at_once_and_current_ones_survive_a_restart(e
         island.actors("blocks", Blocks)["a"].write(KEYS, seed)
     until(lambda: has_only_current_packs(island, tmp_path / "state"))
     island.shutdown()
-    (stored,) = paxos_ray.stored_islands(tmp_path / "state", check=True)
-    assert stored.problem is None
     island = embed()
     blocks = island.actors("blocks", Blocks)
     assert blocks["a"].digest() == state(4)

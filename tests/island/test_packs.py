@@ -88,6 +88,8 @@ def test_citizens_hold_only_current_packs_and_replace_missing_ones(name, tmp_pat
     until(have_current_packs)
     (digest,) = pack_sizes(island)
     island.shutdown()
+    (stored,) = paxos_ray.stored_islands(tmp_path, check=True)
+    assert not any(file.problem for file in stored.files)
     first, second, _ = tmp_path.glob(f"*/*.values/{digest}")
     flip(first)
     second.unlink()
