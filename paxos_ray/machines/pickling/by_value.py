@@ -58,7 +58,7 @@ from paxos_ray.machines.pickling.outlines import (
     outline_of,
 )
 from paxos_ray.machines.pickling.stored_code import has_bare_bytecode, is_stub, reduce_code
-from paxos_ray.machines.pickling.unpickling import Unpickler, loads
+from paxos_ray.machines.pickling.unpickling import STRIDE_BYTES, StridingReader, Unpickler, loads
 from paxos_ray.machines.pickling.user_modules import (
     MAIN_MODULES,
     is_user_module,
@@ -308,7 +308,7 @@ def using(catalogue: Catalogue | None) -> Iterator[None]:
 
 class _Finder(Unpickler):
     def __init__(self, packed: bytes, find: Find, buffers: Buffers) -> None:
-        super().__init__(BytesIO(packed), buffers=buffers)
+        super().__init__(StridingReader(packed), buffers=buffers)
         self._find = find
 
     def find_class(self, module: str, name: str) -> Any:
@@ -355,7 +355,10 @@ class LimitedBuffer(BytesIO):
         self._left -= memoryview(data).nbytes
         if self.is_exceeded:
             raise ValueError("the pickle is too large")
-        return super().write(data)
+        view, write = pickle.PickleBuffer(data).raw(), super().write
+        if len(view) <= STRIDE_BYTES:
+            return write(view)
+        return sum(write(view[at : at + STRIDE_BYTES]) for at in range(0, len(view), STRIDE_BYTES))
 
 
 def pack_class(cls: type, new_buffer: BytesIO | None = None) -> bytes:

@@ -31,7 +31,7 @@ from paxos_ray.machines.pickling.by_value import (
 from paxos_ray.machines.pickling.database_rows import ROW_MAKERS, complete_row, is_mapped, is_model
 from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
 from paxos_ray.machines.pickling.member_values import is_plain, member_digest
-from paxos_ray.machines.pickling.unpickling import find_global
+from paxos_ray.machines.pickling.unpickling import STRIDE_BYTES, find_global
 from paxos_ray.machines.values.convert import DURABLE_COLLECTIONS
 from paxos_ray.machines.values.scalar_types import ATOMS
 
@@ -306,7 +306,7 @@ def unpack_result(packed: bytes) -> Any:
     A field that only the caller defines stays unset if it has no default. Raises the same errors as
     `unpack_arguments`.
     """
-    if b"resolve" not in packed:
+    if len(packed) <= STRIDE_BYTES and b"resolve" not in packed:
         return unpack(packed)
     if (code := receiver.get()) is not None:
         return code.load(packed)

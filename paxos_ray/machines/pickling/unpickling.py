@@ -17,6 +17,9 @@ from paxos_ray.machines.pickling.stored_code import load_bare_code
 CODE_MARK: Final = b"cloudpickle"
 """Part of every pickle that needs `find_global`. Other pickles can use `pickle.loads`."""
 
+STRIDE_BYTES: Final = 8 << 20
+"""How much of a pickle is searched or copied at once. Other threads cannot run meanwhile."""
+
 _SEARCH_BYTES: Final = 1 << 18
 
 
@@ -54,8 +57,19 @@ class Unpickler(pickle.Unpickler):
         return find_global(super().find_class, module, name)
 
 
+class StridingReader(BytesIO):
+    """Lets other threads run while an unpickler copies a large buffer."""
+
+    def readinto(self, buffer: Any) -> int:
+        """See `io.BytesIO`."""
+        view, read = memoryview(buffer), super().readinto
+        return sum(read(view[at : at + STRIDE_BYTES]) for at in range(0, len(view), STRIDE_BYTES))
+
+
 def loads(packed: bytes, *, buffers: Iterable[Any] = ()) -> Any:
     """Replace `pickle.loads` for a value that may contain code."""
+    if len(packed) > STRIDE_BYTES:
+        return Unpickler(StridingReader(packed), buffers=buffers).load()
     if packed.find(CODE_MARK) < 0:
         return pickle.loads(packed, buffers=buffers)
     return Unpickler(BytesIO(packed), buffers=buffers).load()
