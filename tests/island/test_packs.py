@@ -13,7 +13,10 @@ from tests.durable.packed_blocks import Blocks, block, expected, pack_sizes, val
 from tests.support.damage import flip
 from tests.support.soon import SOON_S, await_status, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens"),
+]
 
 KEYS, SIZE = range(150), 64 << 10  # more than a commit can change in place
 
