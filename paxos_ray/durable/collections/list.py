@@ -69,9 +69,10 @@ class DurableList[T](DurableCollection, MutableSequence[T]):
     #### Size limits
 
     A turn can append any amount of data to a list, or add any amount to a new or empty collection,
-    although a host starts no other turns while it commits more than 4 MiB. If a turn's other
-    changes exceed 8 MiB, the turn raises `TooLarge` and is rolled back. A workflow may exceed that
-    limit, in which case its host loads and rewrites each affected collection in full.
+    although a host starts no other turns while it commits more than 4 MiB of small items. If a
+    turn's other changes exceed 8 MiB, the turn raises `TooLarge` and is rolled back. From feature
+    level 23, an item of at least 4 KiB counts as about 250 bytes. A workflow may exceed the limit,
+    in which case its host loads and rewrites each affected collection in full.
 
     #### Changing the item class
 
