@@ -290,7 +290,7 @@ class Client(IslandClient):
     def read_unthrottled(
         self, query: Operation, consistency: Consistency = "linearizable"
     ) -> Response[Any]:
-        """Like `read`, but ignores the backlog. The caller must limit its own calls."""
+        """Run a query regardless of the backlog. The caller must limit its own calls."""
         weight = weigh(query)
         self.flow_control.force(weight)
         return self._read_admitted(query, weight, consistency)
