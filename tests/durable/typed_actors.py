@@ -21,7 +21,12 @@ class Cart:
     def prices(self) -> dict[str, int]:
         return {}
 
+    @transient(constant=True)
+    def codes(self) -> list[str]:
+        return []
+
     def add(self, article: str) -> int:
+        assert_type(self.codes, list[str])
         assert_type(context().call_id, str)
         return assert_type(self.prices[article], int)
 
