@@ -81,7 +81,7 @@ SUBPACKAGES = {
 # public classes lie directly in the package, at several heights, since pickles have their modules.
 DURABLE = (
     # the data that callers, hosts and the store share, and what programs see of it
-    *("numeric_settings", "references", "constants"),
+    "unstored",
     *("data", "previews", "transient", "hosted", "limits", "activity", "status", "inspection"),
     "tenant_key",
     # the two sides of the protocol

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from paxos_ray.client.daemon_threads import DaemonThreads
-from paxos_ray.durable.numeric_settings import TORCH, GradientMode
+from paxos_ray.durable.unstored.numeric_settings import TORCH, GradientMode
 
 DJANGO: Final = "django.db"
 

@@ -46,7 +46,6 @@ from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.host.turns.turn_kinds import CALLS, STARTS, TurnKind
 from paxos_ray.durable.host.turns.turn_results import Cause, Outcome
 from paxos_ray.durable.island_actors import HostIsland
-from paxos_ray.durable.numeric_settings import call_isolated, check_settings, current_settings
 from paxos_ray.durable.runtime import method_calls
 from paxos_ray.durable.runtime.diagnostics.misuse import (
     check_arguments,
@@ -74,6 +73,11 @@ from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import reduce_slotted
 from paxos_ray.durable.states.writers import Writers
 from paxos_ray.durable.transient import used_transients
+from paxos_ray.durable.unstored.numeric_settings import (
+    call_isolated,
+    check_settings,
+    current_settings,
+)
 from paxos_ray.durable.workflow_contexts.checkpoints import Checkpoint
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of

@@ -26,7 +26,6 @@ from paxos_ray.durable.host.host import VIEW_INTERVAL_S, Host
 from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate
-from paxos_ray.durable.numeric_settings import TORCH, GradientMode
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.deadlocks.awaited_runs import admit_awaited
 from paxos_ray.durable.runtime.deadlocks.circles import SUSPECT_AFTER_S, circle_error, find_circle
@@ -56,6 +55,7 @@ from paxos_ray.durable.runtime.steps.callee_waits import all_targets
 from paxos_ray.durable.runtime.steps.step_runner import StepRunner
 from paxos_ray.durable.runtime.stop_guard import StopGuard
 from paxos_ray.durable.runtime.workers import Lane, Workers
+from paxos_ray.durable.unstored.numeric_settings import TORCH, GradientMode
 from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, PROGRESS, Entry
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.steps import Attempt

@@ -1,7 +1,7 @@
 """Decides what becomes of an actor's transient values when it is loaded and when a turn ends.
 
 A host keeps the cells of an actor's constants in `Actor.constants`, and replaces them with an
-outcome's cells when it records that outcome. See `durable.constants`.
+outcome's cells when it records that outcome. See `durable.unstored.constants`.
 """
 
 # ruff: noqa: SLF001 - `transient` is public, so its other members are private
@@ -9,12 +9,12 @@ outcome's cells when it records that outcome. See `durable.constants`.
 from collections.abc import Callable, Collection, Iterator
 from typing import Any, Final
 
-from paxos_ray.durable.constants import Cell, Constant
 from paxos_ray.durable.host.slots import Actor, Turn
-from paxos_ray.durable.numeric_settings import Settings, check_settings
-from paxos_ray.durable.references import mutable_parts
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.transient import transient, transients_of
+from paxos_ray.durable.unstored.constants import Cell, Constant
+from paxos_ray.durable.unstored.numeric_settings import Settings, check_settings
+from paxos_ray.durable.unstored.references import mutable_parts
 
 SLOW_BUILD_S: Final = 0.5
 """Rebuilding a value that takes this long causes a warning."""

@@ -18,7 +18,7 @@ from math import ceil
 from threading import get_ident
 from typing import Any, Final, NamedTuple, NoReturn
 
-from paxos_ray.durable.numeric_settings import TORCH, GradientMode
+from paxos_ray.durable.unstored.numeric_settings import TORCH, GradientMode
 from paxos_ray.durable.workflows.futures import Future, RunTask, TaskSet, _GatheringFuture
 from paxos_ray.durable.workflows.journal import VERSION, Version
 from paxos_ray.durable.workflows.task_threads import adopt_tasks, this_thread

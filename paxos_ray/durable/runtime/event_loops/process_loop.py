@@ -12,11 +12,11 @@ from concurrent.futures import Future, wait
 from contextvars import Context, ContextVar
 from typing import Any, Final
 
-from paxos_ray.durable.numeric_settings import GradientMode, gradient_mode
 from paxos_ray.durable.runtime.event_loops.loops import CANCEL_TIMEOUT_S, tasks_with
 from paxos_ray.durable.runtime.observability.monitor import line_in
 from paxos_ray.durable.runtime.state.storing import Instance
 from paxos_ray.durable.runtime.steps.step_loop import new_step_loop
+from paxos_ray.durable.unstored.numeric_settings import GradientMode, gradient_mode
 from paxos_ray.fork_safety import module_lock
 from paxos_ray.frames import frames_of
 from paxos_ray.machines.classes.running_method import shared_loop_threads

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from paxos_ray import real_time
-from paxos_ray.durable.numeric_settings import call_in_own_mode
+from paxos_ray.durable.unstored.numeric_settings import call_in_own_mode
 
 _Loop: Any = asyncio.SelectorEventLoop
 

@@ -36,7 +36,6 @@ from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.code.import_guard import import_guard
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.data.invocation import DetachedInvocation
-from paxos_ray.durable.numeric_settings import TORCH, GradientMode, gradient_mode
 from paxos_ray.durable.runtime.diagnostics.kept_grants import warn_of_kept_grants
 from paxos_ray.durable.runtime.django_connections import (
     DJANGO,
@@ -49,6 +48,7 @@ from paxos_ray.durable.runtime.step_values import StepValues
 from paxos_ray.durable.runtime.steps.step_loop import Awaiting, current_awaiting
 from paxos_ray.durable.runtime.steps.step_outcomes import StepOutcomes
 from paxos_ray.durable.runtime.steps.step_tasks import StepTasks
+from paxos_ray.durable.unstored.numeric_settings import TORCH, GradientMode, gradient_mode
 from paxos_ray.durable.workflow_contexts import RunContext, StepContext
 from paxos_ray.durable.workflow_contexts.changed_calls import ChangedCalls
 from paxos_ray.durable.workflows.diagnostics.other_islands import warn_of_overtaking
