@@ -15,28 +15,32 @@ pytestmark = pytest.mark.slow
 GRID = numpy.arange(1 << 18).reshape(512, 512)
 
 
+def digest(value):
+    return quick_digest("push", ([], {}), (value,), {})
+
+
 def test_arrays_are_compared_by_type_shape_and_items():
-    assert quick_digest(GRID) == quick_digest(numpy.asfortranarray(GRID))
-    assert quick_digest(GRID[:, ::2]) == quick_digest(GRID[:, ::2].copy())
+    assert digest(GRID) == digest(numpy.asfortranarray(GRID))
+    assert digest(GRID[:, ::2]) == digest(GRID[:, ::2].copy())
     changed = GRID.copy()
     changed[-1, -1] = 0
     kinds = [GRID.view(kind) for kind in ("f8", "M8[s]", "M8[ms]", "i4,i4")]
     others = [changed, GRID.T, GRID.ravel(), GRID.tobytes(), bytearray(GRID), GRID[:9].astype("O")]
     values = [GRID, *kinds, *others]
-    assert len(set(map(quick_digest, values))) == len(values)
+    assert len(set(map(digest, values))) == len(values)
 
 
 def test_tensors_are_compared_by_type_shape_and_items():
     tensor = pytest.importorskip("torch").from_numpy(GRID)
-    assert quick_digest(tensor.T) == quick_digest(tensor.T.contiguous())
+    assert digest(tensor.T) == digest(tensor.T.contiguous())
     values = [tensor, tensor.T, tensor + 1, tensor.double(), tensor.bfloat16(), GRID]
-    assert len(set(map(quick_digest, values))) == len(values)
+    assert len(set(map(digest, values))) == len(values)
 
 
 def test_an_array_is_not_copied():
     tracemalloc.start()
     try:
-        quick_digest({"layer": GRID})
+        digest({"layer": GRID})
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()

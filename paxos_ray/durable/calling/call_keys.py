@@ -256,7 +256,7 @@ def ids_in_chain(error: BaseException) -> set[int]:
 
 
 def _digest_of(value: object) -> str:
-    return quick_digest(value).hex()
+    return quick_digest("", ([], {}), (value,), {}).hex()
 
 
 _to_json: Callable[[object], str] = json.JSONEncoder(sort_keys=True, default=_digest_of).encode

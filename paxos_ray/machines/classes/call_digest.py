@@ -142,15 +142,17 @@ def large_call_digest(
     others = b""
     if has_all_forms:
         others = call_digest(method, parameters, args, kwargs, level, is_repeat)
-    return others + quick_digest((method, _named(parameters, args, kwargs)))
+    return others + quick_digest(method, parameters, args, kwargs)
 
 
-def quick_digest(value: object) -> bytes:
+def quick_digest(
+    method: str, parameters: Parameters, args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> bytes:
     """Return a digest like the portable form, but hash tensors and large buffers in place.
 
     It uses SHA-256 for them, for which most processors have instructions.
     """
-    return _digest_with(_QuickReader, value)
+    return _digest_with(_QuickReader, (method, _named(parameters, args, kwargs)))
 
 
 def step_digests(
