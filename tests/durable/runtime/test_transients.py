@@ -20,8 +20,8 @@ from paxos_ray import (
     transient,
     workflow,
 )
-from paxos_ray.durable import constants
 from paxos_ray.durable.runtime import transients
+from paxos_ray.durable.unstored import constants
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors
 from tests.support.soon import SOON_S, until
