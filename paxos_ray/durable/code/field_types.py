@@ -211,7 +211,10 @@ class _ShapeReader:
             return (name_of(cls), ()), (LITERAL, values)
         # The values of these are not their instances, as with `Mapped[str]` and `EmailStr`.
         is_marker = hasattr(cls, "__get__") or hasattr(cls, "__get_pydantic_core_schema__")
-        if is_marker and not layout_of(cls).fields:
+        # A library's class may accept the instances of unrelated classes.
+        is_library = ":" not in name_of(cls) and not is_user_module(cls.__module__)
+        is_open = is_library and type(cls).__instancecheck__ is not type.__instancecheck__
+        if (is_marker or is_open) and not layout_of(cls).fields:
             return _UNKNOWN
         if typing.is_protocol(cls) or cls.__module__ == "typing":
             return _UNKNOWN

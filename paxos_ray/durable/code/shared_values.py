@@ -10,9 +10,9 @@ import re
 import sys
 import threading
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from itertools import count
 from random import Random
 from types import FunctionType
@@ -330,21 +330,29 @@ def _assigned_names(survey: Survey) -> set[str]:
     return {name for each in found for name in each.attributes | each.of_locals}
 
 
-def _none_in_source(cls: type, survey: Survey) -> Iterator[str]:
-    """Yield the attributes that the source of a class, or of its bases, sets to None."""
+def _none_in_source(cls: type, survey: Survey) -> set[str]:
+    """Return the attributes that the source of a class, or of its bases, sets to None."""
     bases = [base for base in cls.__mro__ if base in survey.classes]
     modules = {base.__module__ for base in bases}
     files = {each.__code__.co_filename for each in survey.functions if each.__module__ in modules}
     files |= {getattr(sys.modules.get(module), "__file__", None) or "" for module in modules}
     names = {base.__name__ for base in bases}
-    for node in (node for file in files for node in ast.walk(syntax_of(file))):
-        if isinstance(node, ast.ClassDef) and node.name in names:
-            for statement in node.body:
-                match statement:
-                    case ast.Assign([ast.Name(name)], ast.Constant(None)):
-                        yield name
-                    case ast.AnnAssign(ast.Name(name), _, ast.Constant(None)):
-                        yield name
+    pairs = (pair for file in files for pair in _none_attributes(syntax_of(file)))
+    return {name for owner, name in pairs if owner in names}
+
+
+@lru_cache(maxsize=16)
+def _none_attributes(tree: ast.Module) -> list[tuple[str, str]]:
+    """Return the class and name of each attribute that a file's class bodies set to None."""
+    found = []
+    for node in (each for each in ast.walk(tree) if isinstance(each, ast.ClassDef)):
+        for statement in node.body:
+            match statement:
+                case ast.Assign([ast.Name(name)], ast.Constant(None)):
+                    found.append((node.name, name))
+                case ast.AnnAssign(ast.Name(name), _, ast.Constant(None)):
+                    found.append((node.name, name))
+    return found
 
 
 def _marked_in(cls: type) -> set[str]:

@@ -13,11 +13,15 @@ from typing import Any, Final
 
 from paxos_ray.durable.code.class_survey import Survey, methods_in, survey_of
 from paxos_ray.durable.code.shared_values import REMEDY, unshared_attributes
+from paxos_ray.machines.classes.constant_finder import is_data
 from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.pickling.bytecode import nested_code
 from paxos_ray.machines.pickling.function_text import definition_of
 from paxos_ray.machines.pickling.layouts import layout_of
 
 _COLLECTIONS: Final = list, dict, set, deque, bytearray
+
+_SETTERS: Final = frozenset(("setattr", "__setattr__", "__dict__", "vars"))
 
 _MUTATORS: Final = frozenset(
     (
@@ -32,11 +36,14 @@ _MUTATORS: Final = frozenset(
 def refuse_changed_class_attributes(cls: type) -> None:
     """Raise `InvalidClass` if a method of `cls`, or of a class that it uses, changes one."""
     survey = survey_of(cls)
-    own = _instance_attributes(survey)
     for owner in survey.classes:
-        is_actor = owner in cls.__mro__
+        runs_on = cls if owner in cls.__mro__ else owner
+        bases = [base for base in runs_on.__mro__ if base in survey.classes]
+        data = {name for base in bases for name in vars(base).copy() if is_data(base, name)}
         for method in _instance_methods(owner):
-            body = _Body(survey, cls if is_actor else owner, method, own, is_actor)
+            if all(data.isdisjoint(code.co_names) for code in nested_code(method.__code__)):
+                continue  # reading the source takes much longer
+            body = _Body(survey, runs_on, method)
             for node in body.nodes:
                 if name := body.changed_by(node):
                     where = f"{method.__code__.co_filename}:{getattr(node, 'lineno', 0)}"
@@ -58,20 +65,26 @@ def _instance_methods(cls: type) -> list[FunctionType]:
     ]
 
 
-def _instance_attributes(survey: Survey) -> set[str]:
-    """Return the names that any code may set on an instance, which hides the class's value."""
-    names = {field for cls in survey.classes for field in layout_of(cls).fields}
+def _may_be_hidden(survey: Survey, cls: type, name: str) -> bool:
+    """Return whether any code may set an attribute on an instance, which hides the class's."""
+    if name in layout_of(cls).fields:
+        return True
+    for base in cls.__mro__:
+        if base not in survey.classes:
+            if name in vars(base).get("__static_attributes__", ()):
+                return True
+        elif any(_SETTERS.intersection(each.__code__.co_names) for each in methods_in(base)):
+            return True
     for function in survey.functions:
-        nodes = _nodes_of(function)
-        augmented = [node.target for node in nodes if isinstance(node, ast.AugAssign)]
-        for node in nodes:
-            match node:
-                case ast.Attribute(ast.Name(), name, ast.Store()) if node not in augmented:
-                    names.add(name)
-                case ast.Constant(str(name)):  # as in `setattr(self, "articles", [])`
-                    if {"setattr", "__setattr__", "__dict__"} & set(function.__code__.co_names):
-                        names.add(name)
-    return names
+        if any(name in code.co_names for code in nested_code(function.__code__)):
+            nodes = _nodes_of(function)
+            augmented = [node.target for node in nodes if isinstance(node, ast.AugAssign)]
+            for node in nodes:
+                match node:
+                    case ast.Attribute(ast.Name(), target, ast.Store()) if target == name:
+                        if node not in augmented:
+                            return True
+    return False
 
 
 def _nodes_of(function: FunctionType) -> list[ast.AST]:
@@ -86,14 +99,11 @@ class _Body:
     changes through `self` count.
     """
 
-    def __init__(
-        self, survey: Survey, cls: type, method: FunctionType, own: set[str], is_actor: bool
-    ) -> None:
+    def __init__(self, survey: Survey, cls: type, method: FunctionType) -> None:
         self._survey = survey
         self._cls = cls
         self._method = method
-        self._own = own
-        self._is_actor = is_actor
+        self._is_actor = cls is survey.cls
         self._self = method.__code__.co_varnames[0]
         self.nodes = _nodes_of(method)
         names = [node.arg for node in self.nodes if isinstance(node, ast.arg)]
@@ -130,7 +140,9 @@ class _Body:
                 )
                 return name, [item for part in parts for item in part]
             case ast.Attribute(owner, name) if self._is_self(owner):
-                return ("", []) if name in self._own else self._attribute(self._cls, name)
+                label, values = self._attribute(self._cls, name)
+                if values and not _may_be_hidden(self._survey, self._cls, name):
+                    return label, values
             case ast.Attribute(owner, name) if self._is_actor and (cls := self._class_in(owner)):
                 return self._attribute(cls, name)
         return "", []

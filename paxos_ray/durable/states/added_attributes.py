@@ -95,7 +95,7 @@ def reduce_with_added(value: Any, reduced: tuple[Any, ...] | None) -> tuple[Any,
     make, arguments, state, items, pairs, setter = padded[:6]
     stored = set(_names_in(state if make is cls else (state, arguments)))
     calls_user = make is cls and bool(subclass.defined & {"__new__", "__init__"})
-    if added.keys() <= stored and not (calls_user and arguments):
+    if added.keys() <= stored and not calls_user:
         return reduced
 
     # Pickle runs these calls while it loads the state, by which time the object exists.

@@ -64,9 +64,13 @@ def _objects_in(root: Any) -> Iterator[Any]:
         seen.add(id(value))
         if issubclass(cls, DurableCollection):
             yield value
-        elif str(cls.__module__).partition(".")[0] not in ("paxos_ray", "ray"):
+        elif not _is_ours(cls):
             yield value
             pending += gc.get_referents(value)
+
+
+def _is_ours(cls: type) -> bool:
+    return str(cls.__module__).partition(".")[0] in ("paxos_ray", "ray")
 
 
 def _stored(instance: Any, field: str) -> list[Any]:
@@ -85,7 +89,8 @@ def _fits(value: Any, shape: Shape, if_unknown: bool) -> bool:
 
 
 def _fits_one(value: Any, name: str, arguments: tuple[Any, ...], if_unknown: bool) -> bool:
-    if name == UNKNOWN:
+    # A handle may be annotated with the class that it calls.
+    if name == UNKNOWN or (_is_ours(type(value)) and not isinstance(value, DurableCollection)):
         return if_unknown
     if name == LITERAL:
         return any(isinstance(value, type(each)) and value == each for each in arguments)

@@ -142,6 +142,7 @@ def test_a_value_that_clearly_fails_is_refused(
         ("str", "'paid'", "'Undefined'"),
         ("str", "None", "Status"),  # it never fitted
         ("int", "1", "float"),
+        ("Any", "context().island.map('peers')", "Status"),
         ("Word", "Word.PAID", "str"),
         ("list[str]", "[]", "list[Status]"),
         ("list[int]", "[1]", "Sequence[float]"),

@@ -66,6 +66,7 @@ def test_an_evident_change_is_refused(tmp_path: Path, body: str, statement: str)
         ("x = []", "self.x = [*self.x, 1]"),
         ("x = []\ndef __init__(self): self.x = []", "self.x.append(1)"),
         ("x = []\ndef __init__(self): setattr(self, 'x', [])", "self.x.append(1)"),
+        ("x = []\ndef __init__(self, **given): vars(self).update(given)", "self.x.append(1)"),
         ("x: ClassVar[list] = []", "self.x.append(1)"),
         ("x: Final = []", "self.x.append(1)"),
         ("x: 'ClassVar[int]' = 0", "Cart.x += 1"),
