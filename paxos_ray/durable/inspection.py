@@ -425,7 +425,20 @@ def _attribute(owner: Any, name: str) -> Any:
     """Stand in for `getattr`, which pickles use to refer to methods and enum members."""
     if owner is ZoneInfo:
         return lambda key, _: ZoneInfo(key)
+    if isinstance(owner, type) and name in ("__new__", "__setattr__", "__setitem__", "append"):
+        return partial(_call_base, name)
     return _name(f"{owner!r}.{name}")
+
+
+def _call_base(name: str, target: Any, /, *args: Any) -> Any:
+    """Stand in for a base's method that rebuilds a user's subclass. See `added_attributes`."""
+    if name == "__new__":
+        return target(*args)
+    if isinstance(target, _StandIn) and name == "__setattr__":
+        target.__setstate__(dict([args]))
+    elif isinstance(target, _StandIn):
+        target.extend(args if name == "append" else [args])
+    return None
 
 
 def _datetime(*args: Any) -> Any:

@@ -1,7 +1,7 @@
 """What a user's subclass adds to a library's class is stored with it."""
 
 import threading
-from collections import Counter, defaultdict, deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator
 from datetime import date
 from decimal import Decimal
@@ -42,6 +42,16 @@ class Members(set[int]):
     def __init__(self, label: str) -> None:
         super().__init__({1, 2})
         self.label = label
+
+
+class Recent(OrderedDict[int, int]):
+    def __init__(self, label: str = "") -> None:
+        super().__init__()
+        self.label = label
+        self.update({1: 1, 2: 2})
+
+    def __setitem__(self, key: int, value: int) -> None:
+        super().__setitem__(key, value + 1)
 
 
 class Dice(Random):
@@ -91,7 +101,7 @@ def labeled(value: Any) -> Callable[[str], Any]:
 
 
 MAKERS: dict[str, Callable[[str], Any]] = {
-    **{cls.__name__: cls for cls in (Tally, Groups, Window, Members, Dice, Money)},
+    **{cls.__name__: cls for cls in (Tally, Groups, Window, Members, Recent, Dice, Money)},
     "Day": labeled(lambda: Day(2030, 1, 2)),
     "Share": labeled(lambda: Share(1, 3)),
     "File": labeled(lambda: File("/a/b")),
@@ -137,10 +147,12 @@ def test_added_attributes_survive_a_reload(
     assert keeper.view(kind) == (True, "first", "item")
     with pytest.raises(paxos_ray.QueryWrites):
         keeper.relabel_in_query()
+    if kind != "Samples":  # inspection builds arrays with NumPy, which needs the real class
+        shown = reloading.actors("keepers").inspect(1).attributes["value"]
+        assert (shown.class_name, shown.fields) == (kind, {"label": "first"})
     keeper.relabel()
     assert keeper.view(kind) == (True, "self", "item")
     assert keeper.by_step(kind) == "result"
-    assert kind == "Samples" or kind in repr(reloading.actors("keepers").inspect(1))
     assert caplog.messages == []
 
 
