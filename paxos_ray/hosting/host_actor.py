@@ -169,6 +169,7 @@ class Host:
         except InvalidClass as error:
             # The island stores this message.
             return None, without_values(str(error), variables.items())
+        self._service.cuda.can_exit = True
         self._requests = host_handlers(self._service)
         gc.freeze()  # modules and deployed code stay in use
         gc.set_threshold(_GC_THRESHOLD)

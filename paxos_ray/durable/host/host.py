@@ -158,6 +158,12 @@ class Host:
         return bool(self.turns.handovers)
 
     @property
+    def has_released_all(self) -> bool:
+        """Whether the host has no slots, and is neither claiming nor releasing any."""
+        ownership = self._ownership
+        return not (self.slots or ownership.to_release or ownership.is_changing)
+
+    @property
     def asked_at(self) -> float:
         """See `StoreClient.asked_at`."""
         return self.store.asked_at
@@ -196,6 +202,13 @@ class Host:
     def refresh(self) -> None:
         """Read the view again soon: events may have been missed."""
         self._viewed_at = -inf
+
+    def stop(self, drain_s: float | None = None) -> None:
+        """Hand over all slots. `drain_s` overrides the setting of that name."""
+        self.is_stopping = True
+        if drain_s is not None:
+            self._ownership.drain_s = drain_s
+        self.refresh()
 
     def flush(self, now: float) -> None:
         """Send the claims, reads, commits and responses that are due. `now` is in seconds."""

@@ -46,7 +46,7 @@ class Ownership:
         self._mail = mail
         self._callers = callers
         self._refresh = refresh
-        self._drain_s = drain_s
+        self.drain_s = drain_s
         self.to_claim: list[int] = []
         self.to_release: list[int] = []
         self.is_changing = False
@@ -73,7 +73,7 @@ class Ownership:
                     del self._handovers[slot]
                     self._resume(slot)
                 elif not is_assigned and slot not in self._handovers:
-                    self._handovers[slot] = Handover(slot, self._turns.now, self._drain_s)
+                    self._handovers[slot] = Handover(slot, self._turns.now, self.drain_s)
 
     def send_change(self) -> None:
         """Release the slots in `to_release` or, if there are none, claim those in `to_claim`.

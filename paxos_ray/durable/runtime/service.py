@@ -27,6 +27,7 @@ from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate
 from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.durable.runtime.cuda_errors import CudaGuard
 from paxos_ray.durable.runtime.deadlocks.awaited_runs import admit_awaited
 from paxos_ray.durable.runtime.deadlocks.circles import SUSPECT_AFTER_S, circle_error, find_circle
 from paxos_ray.durable.runtime.deadlocks.hints import Hints
@@ -169,6 +170,9 @@ class HostService:
         self._guard: StopGuard | None = None
         if stop is not None:
             self._guard = StopGuard(stop, name, self.host, self._lock, self._wake, self._awaited_by)
+        self.cuda = CudaGuard(
+            name, self.host, self._lock, self._wake, self._awaited_by, self._runner.warn
+        )
         self._activations = activations(self._runner, self._earlier.runner_of, settings.cache_bytes)
         self._activations.needs_import = self._earlier.needs_import
         turns = self.host.turns
@@ -236,9 +240,8 @@ class HostService:
         if self._guard is not None:
             self._guard.note_handover()
         with self._lock:
-            self.host.is_stopping = True
             self.host.view_interval_s = VIEW_INTERVAL_S  # no supervisor calls `refresh` anymore
-            self.host.refresh()
+            self.host.stop()
         self._flush()
 
     def refresh(self) -> None:
@@ -414,6 +417,8 @@ class HostService:
         del turn_imports.untimed
         if turn_imports.failure:
             return self._import_waits.put_off(turn, outcome, turn_imports.failure)
+        if TORCH in sys.modules and (outcome := self.cuda.check_turn(turn, outcome)).is_held:
+            return outcome
         if guard is not None and outcome.error is not None:
             return guard.hold_turn(turn, outcome)
         return self._packer.pack(turn, outcome) if outcome.items else outcome
@@ -425,10 +430,15 @@ class HostService:
         entry = self._steps.run(attempt)
         if attempt.watch is not None and entry is not None:
             entry = attempt.watch.checked(attempt, entry)
-        if self._guard is not None and entry is not None and entry.kind in _FAILURES:
-            is_held = self._guard.hold_step(attempt, entry)
-            return None if is_held else entry
+        if entry is not None and entry.kind in _FAILURES and self._holds(attempt, entry):
+            return None
         return entry
+
+    def _holds(self, attempt: Attempt, failure: Entry) -> bool:
+        """Return whether an attempt's failure is reported later or never, instead of now."""
+        if TORCH in sys.modules and self.cuda.withholds(attempt):
+            return True
+        return self._guard is not None and self._guard.hold_step(attempt, failure)
 
     def _add(self, attempt: Attempt) -> None:
         with self._lock:
@@ -476,10 +486,8 @@ class HostService:
     def _report(self, attempt: Attempt, entry: Entry) -> None:
         if attempt.watch is not None and entry.kind not in PROGRESS:
             entry = attempt.watch.checked(attempt, entry)
-        if self._guard is not None and entry.kind in _FAILURES and not entry.is_lost:
-            is_held = self._guard.hold_step(attempt, entry)
-            if is_held:
-                return
+        if entry.kind in _FAILURES and not entry.is_lost and self._holds(attempt, entry):
+            return
         steps = self.host.turns.runs.steps
         with self._lock:
             steps.report(attempt, entry)
