@@ -20,6 +20,7 @@ from paxos_ray.machines.standard.map import Map
 from paxos_ray.retry import Deadline
 
 _POLL_INTERVAL_S: Final = 0.02
+_BLOCKED_INTERVAL_S: Final = 0.5
 _LINGER_S: Final = 2.0  # more packs usually follow
 
 
@@ -42,8 +43,8 @@ class FreedPacks:
 
     def start_if_due(self) -> None:
         """Start the thread if there is work for it. The caller must hold the citizen's lock."""
-        if not self._is_running and (self._waiting or self._state.applied_log.replica.freed_packs):
-            with suppress(RuntimeError):  # no thread can start now; the next tick tries again
+        if not self._is_running and self._state.applied_log.replica.freed_packs:
+            with suppress(RuntimeError):  # no thread can start now; the next entry tries again
                 self._state.background.start("freed packs", self._run)
                 self._is_running = True
 
@@ -54,15 +55,19 @@ class FreedPacks:
     def _run(self) -> None:
         try:
             linger = Deadline(_LINGER_S)
-            while not (linger.expired or self._is_stopped or self._state.has_ended):
+            while (self._waiting or not linger.expired) and not self._has_ended:
                 with self._state.lock:
                     digests = self._take_due()
                 for digest in digests:
                     self._store.delete(digest)
                     linger = Deadline(_LINGER_S)
-                time.sleep(_POLL_INTERVAL_S)
+                time.sleep(_BLOCKED_INTERVAL_S if linger.expired else _POLL_INTERVAL_S)
         finally:
             self._is_running = False
+
+    @property
+    def _has_ended(self) -> bool:
+        return self._is_stopped or self._state.has_ended
 
     def _take_due(self) -> list[str]:
         replica = self._state.applied_log.replica

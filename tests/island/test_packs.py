@@ -71,7 +71,8 @@ def test_citizens_without_storage_drop_replaced_packs(name):
     actor.write(KEYS, 0, SIZE)
     (first,) = pack_sizes(island).items()
     actor.write(KEYS[:100], 1, SIZE)
-    actor.write([0], 1, SIZE)  # moves the other 50
+    actor.write([0], 2, SIZE)  # moves the other 50
+    assert first not in pack_sizes(island).items()
     stores = island._client.link.value_stores
     voters, _ = stores.voters(SOON_S)
     until(lambda: not any(stores.has(id, Content(*first)).wait(SOON_S) for id in voters))
