@@ -103,6 +103,7 @@ class Citizen:
         self.persistence: Persistence | None = None
         self.archiver: Archiver | None = None
         self.scrubber: Scrubber | None = None
+        self._freed_packs: FreedPacks | None = None
         try:
             self._open(initial)
         except BaseException:
@@ -130,13 +131,13 @@ class Citizen:
         self.large_values = ValueService(
             state, None if self._disk is None else self._disk.file.path
         )
-        self._freed_packs = FreedPacks(state, self.large_values.store, self._needs_state_before)
         self.recovery = Recovery(state, self.persistence, initial)
         self.flush()
         self._clock.start()
         self.archiver = start_archiver(state, self.large_values)
         if self.archiver is not None:
             state.on_failure.append(self.archiver.give_up)
+        self._freed_packs = FreedPacks(state, self.large_values.store, self._needs_state_before)
         self.pace = PaceMeter(
             self._lock,
             MeanTime() if self._disk is None else self._disk.syncs,
@@ -369,8 +370,6 @@ class Citizen:
             self.persistence.checkpoint_if_due()
         if self.scrubber is not None and not self.is_passive:
             self.scrubber.start_if_pending()
-        if not self.is_passive:
-            self._freed_packs.start_if_due()
         replica = state.applied_log.replica
         needs_clock = not self._is_quiescent and replica.needs_clock()
         if needs_clock and self._wall_clock.correct(self._now, replica.level):
@@ -466,6 +465,8 @@ class Citizen:
                 self._calls.on_applied(entry.position, replies, replica.level)
         self._applied_top = top
         maintenance.applied(self._now)
+        if self._freed_packs is not None and not self.is_passive:
+            self._freed_packs.start_if_due()
 
     # -- turn results -------------------------------------------------------------------------
 
@@ -570,7 +571,8 @@ class Citizen:
 
         The caller must not hold the lock or use the citizen afterward.
         """
-        self._freed_packs.stop()
+        if self._freed_packs is not None:
+            self._freed_packs.stop()
         if self.scrubber is not None:
             self.scrubber.stop()
         if self.archiver is not None:
