@@ -158,6 +158,7 @@ class HostService:
         self.failure_log = FailureLog(name)
         self.host = Host(name, id, port, settings, self._hosted_code())
         self._replies = ReplyValues(client, self.host.large_calls, self._lock, self._wake)
+        self._has_joined = False
         self._packer = ItemPacker(
             client,
             self.host.store,
@@ -180,7 +181,6 @@ class HostService:
         self._workers = Workers(*lanes, self._lock, self._wake)
         self._own_limits = LimitDeadlockWatch(client, name, self._running_steps)
         self._admitting: asyncio.Task[None] | None = None
-        self._has_joined = False
         self._rest: asyncio.Future[None] | None = None
         self._rests_until = 0.0
 
