@@ -117,7 +117,7 @@ class JoinedValue:
     """A value whose bytes are the concatenation of `parts`, which are not copied."""
 
     def __init__(self, parts: Sequence[bytes | memoryview], piece_bytes: int = PIECE_BYTES) -> None:
-        self._parts = list(map(memoryview, parts))
+        self._parts = [memoryview(part) for part in parts]
         size = sum(part.nbytes for part in self._parts)
         self.content = Content(digest_of(self._parts), size, piece_bytes)
 
