@@ -11,7 +11,6 @@ from statistics import median
 from typing import Any
 
 import numpy as np
-import psutil
 import ray
 
 import paxos_ray
@@ -19,6 +18,7 @@ from benchmarks.actors import compare
 from benchmarks.counters import processor_s
 from benchmarks.peers.system import each_ms
 from benchmarks.report import Report
+from benchmarks.size.memory import resident_mib
 
 STATE_BYTES = 64_000_000
 GRADIENT_BYTES = 50_000_000
@@ -80,8 +80,9 @@ def measure(report: Report, trials: int, island: paxos_ray.Island, directory: Pa
     versus = partial(compare, report, trials, prefix="large_state")
     tables = island.actors("tables", Table, hosts=1)
     table, small = tables["large"], tables["small"]
-    host = psutil.Process(small.pid())
-    empty_bytes = host.memory_info().rss
+    host = small.pid()
+    small.fill(8 * COLUMNS)  # this imports what the large actor will need
+    empty_mib = resident_mib(host)
     remote: Any = ray.remote(num_cpus=0)
     saver = remote(Saver).remote()
     ray.get(saver.fill.remote(STATE_BYTES))
@@ -94,7 +95,7 @@ def measure(report: Report, trials: int, island: paxos_ray.Island, directory: Pa
     change = partial(table.change, 7)
     versus(partial(_median_ms, save), "over_saver", {"row": partial(_median_ms, change)})
     citizens = [citizen.pid for citizen in island.status().citizens if citizen.pid]
-    pids = [host.pid, ray.get(saver.pid.remote()), *citizens]
+    pids = [host, ray.get(saver.pid.remote()), *citizens]
     for name, call in ("row", change), ("saver", save), ("query", table.pid):
         before_s = processor_s(pids)
         each_ms(call, 4 * CALLS)
@@ -107,7 +108,7 @@ def measure(report: Report, trials: int, island: paxos_ray.Island, directory: Pa
         return 2 * _median_ms(lambda: first == second) + _median_ms(small.pid)
 
     versus(allowance_ms, "over_allowance", {"query": partial(_median_ms, table.pid)})
-    growth = host.memory_info().rss - empty_bytes
+    growth = (resident_mib(host) - empty_mib) * 2**20
     report.figures["large_state.host_memory_over_state"] = [growth / STATE_BYTES]
 
     def load_ms() -> float:

@@ -96,7 +96,7 @@ class StateReducer:
             return self._code.renamed[id(value)]
         if id(value) in self._code.constants:
             self._warn(self._code.constants[id(value)].warning)
-        cls = type(value)
+        cls: type = type(value)
         if cls in self._ordinary:
             return None
         if self._extras is not None and cls in self._with_extras:

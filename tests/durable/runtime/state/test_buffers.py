@@ -12,10 +12,13 @@ from paxos_ray import (
     MigrationFailed,
     QueryWrites,
     TooLarge,
+    check_runs,
     testing,
 )
-from paxos_ray.durable.data.buffer_index import BUFFERS, CHUNK_BYTES
+from paxos_ray.durable.data.buffer_index import BUFFERS, CHUNK_BYTES, BufferIndex, chunk_key
 from paxos_ray.durable.states import state_splitting
+from paxos_ray.durable.states.state_buffers import Buffers
+from paxos_ray.machines.actors.schema.item_rows import END, ItemsPage, StoredItem
 from paxos_ray.machines.actors.turns import items as stored_items
 from paxos_ray.testing.local import server
 from tests.durable.boxes import MB, Box, Traffic, noise
@@ -374,6 +377,28 @@ def test_a_failed_migration_leaves_the_buffers_unchanged(island, program):
     with pytest.raises(MigrationFailed):
         island.actors("models", new.Model, migrate=new.randomize)["a"].touch()
     assert island.actors("models", old.Model, downgrade=True)["a"].first() == (0, 0)
+
+
+def test_a_check_of_new_code_replays_a_run_with_its_buffers(island, program):
+    source = MIGRATED.replace("(pinned=True)", "").replace("await", "self.weights[0] or await")
+    models = island.actors("models", program(source.format(release=1)).Model, hosts=1)
+    reaches(models["a"].wait.start(), "waiting")
+    same, changed = (program(source.format(release=release)) for release in (2, 3))
+    assert not check_runs(models, same.Model).problems
+    assert check_runs(models, changed.Model, migrate=changed.randomize).problems
+
+
+def test_a_missing_chunk_is_noticed():
+    index = BufferIndex(bytes(16), segments=(1,), sizes=(CHUNK_BYTES + 1,), writable=b"\1")
+    page = ItemsPage("", END, [chunk_key(1)], [StoredItem(1, bytes(CHUNK_BYTES))])
+    with pytest.raises(LookupError, match="missing a part"):
+        Buffers.read(index, lambda _: page)
+
+
+def test_the_host_keeps_no_view_of_an_actors_memory(box):
+    box.run("self.bytes = bytearray(MB)")
+    box.run("self.bytes += b'x'")  # a view would forbid this
+    box.run("import weakref; old = weakref.ref(self.array); del self.array; assert old() is None")
 
 
 @contextmanager
