@@ -54,7 +54,7 @@ def library_subclass(cls: type) -> _Subclass | None:
     defined = frozenset(name for base in own for name in vars(base).copy())
     if defined & _HOOKS or cls in copyreg.dispatch_table:
         return None
-    if issubclass(cls, Enum | BaseException) or layout_of(cls).form == "pydantic model":
+    if layout_of(cls).form == "pydantic model" or issubclass(cls, Enum | BaseException):
         return None
     methods = (method for base in own for method in methods_in(base))
     codes = (code for method in methods for code in nested_code(method.__code__))
@@ -66,7 +66,7 @@ def library_subclass(cls: type) -> _Subclass | None:
 
 def added_attributes(value: Any) -> dict[str, Any]:
     """Return the attributes of a `library_subclass`'s instance that are not the library's."""
-    cls: Any = type(value)
+    cls: type = type(value)
     if (subclass := library_subclass(cls)) is None:
         return {}
     state: Any = object.__getstate__(value)
@@ -83,7 +83,7 @@ def added_attributes(value: Any) -> dict[str, Any]:
 
 def reduce_with_added(value: Any, reduced: tuple[Any, ...] | None) -> tuple[Any, ...] | None:
     """Complete the reduction of a `library_subclass`'s instance. None stands for its own."""
-    cls: Any = type(value)
+    cls: type = type(value)
     subclass = library_subclass(cls)
     added = added_attributes(value)
     if subclass is None or not (added or subclass.defined & {"__new__", "__init__"}):

@@ -35,7 +35,6 @@ class UnfaithfulPickle(TypeError):
     """An object would differ after it was loaded. The message says what to change."""
 
 
-@lru_cache(maxsize=1024)
 def may_be_unfaithful(cls: type) -> bool:
     """Return whether instances of a class need `reduce_faithfully`."""
     return _resets(cls) or _takes_clock(cls) or library_subclass(cls) is not None
@@ -66,8 +65,8 @@ def _is_exempt(context: Any) -> bool:
 
 def _problem_with(value: Any) -> str:
     cls: type = type(value)
-    is_on_disk = cls.__name__ == "Index" and getattr(value.properties, "storage", 0)
-    if _resets(cls) and not is_on_disk:
+    # An `rtree` index that has a file reopens it.
+    if _resets(cls) and not getattr(attributes_of(value).get("properties"), "storage", None):
         return (
             f"the pickle of a `{cls.__qualname__}` omits its state, so it would start over when it "
             "is loaded. Store the data that defines it, and rebuild it from that in a "
@@ -83,7 +82,7 @@ def _problem_with(value: Any) -> str:
 
 
 @lru_cache(maxsize=1024)
-def _resets(cls: type) -> bool:
+def _resets(cls: Any) -> bool:
     if cls.__reduce__ is not object.__reduce__ or cls.__reduce_ex__ is not object.__reduce_ex__:
         return False
     method = cls.__getstate__

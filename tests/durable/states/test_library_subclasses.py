@@ -16,7 +16,6 @@ import pytest
 import paxos_ray
 from paxos_ray import DurableDict, query, step, testing, workflow
 from paxos_ray.durable.states.added_attributes import library_subclass
-from paxos_ray.durable.states.unfaithful_pickles import may_be_unfaithful
 from paxos_ray.testing import LocalIsland
 
 
@@ -197,7 +196,6 @@ def test_an_attribute_that_cannot_be_stored_is_refused_except_in_a_stored_state(
         library_subclass.cache_clear()
         actor.lock()
     library_subclass.cache_clear()
-    may_be_unfaithful.cache_clear()
     reloading.kill_hosts()
     assert actor.view() == ({"a": 1}, "")
     with pytest.raises(paxos_ray.CannotSnapshot, match=r"lock.*`self.value`"):
