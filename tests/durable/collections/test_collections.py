@@ -256,7 +256,11 @@ def test_they_leave_an_actor_as_plain_values(island, chat):
         ("self.users['a'] = threading.Lock()", paxos_ray.CannotSnapshot, "an item of"),
         ("self.users[1.5] = 1", paxos_ray.InvalidArgument, "a key of a DurableDict"),
         ("self.users['a'] = bytes(5 << 20)", paxos_ray.TooLarge, "an item of"),
-        ("self.users |= dict.fromkeys('abc', bytes(3 << 20))", paxos_ray.TooLarge, "several turns"),
+        (
+            "self.users |= dict.fromkeys(range(3_000), bytes(3_000))",
+            paxos_ray.TooLarge,
+            "several turns",
+        ),
         ("self.log = ['x' * (2 << 20)]", paxos_ray.TooLarge, r"DurableList.*`self\.log`"),
     ],
 )
