@@ -102,11 +102,11 @@ class CudaGuard:
         self._culprits = [work]
         if isinstance(work, Turn) and work.origin is not None:
             with self._lock:  # if its caller ran again, it would repeat the call
-                running = [
+                running: list[Turn | Attempt] = [
                     *self._host.turns.scheduler.running,
                     *self._host.turns.runs.steps.running,
                 ]
-            self._culprits += filter(self._targets_of, running)
+            self._culprits += [each for each in running if self._targets_of(each)]
         advice = "Restart the program. Until then, messages that fail will wait"
         if self.can_exit:
             advice = "The host is being replaced, and other work that fails will run again"

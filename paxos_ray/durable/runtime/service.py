@@ -158,7 +158,7 @@ class HostService:
         self.failure_log = FailureLog(name)
         self.host = Host(name, id, port, settings, self._hosted_code())
         self._replies = ReplyValues(client, self.host.large_calls, self._lock, self._wake)
-        self._has_joined = False
+        self._has_joined: bool = False
         self._packer = ItemPacker(
             client,
             self.host.store,
