@@ -18,7 +18,7 @@ from benchmarks.actors import compare
 from benchmarks.counters import processor_s
 from benchmarks.peers.system import each_ms
 from benchmarks.report import Report
-from benchmarks.size.memory import resident_mib
+from benchmarks.size.memory import resident_mib, shared_mib
 
 STATE_BYTES = 64_000_000
 GRADIENT_BYTES = 50_000_000
@@ -71,6 +71,11 @@ def _write(path: Path, write: Callable[[Any], object]) -> None:
         os.fsync(file.fileno())
 
 
+def _private_mib(pid: int) -> float:
+    """Return a process's memory, without the pages of Ray's object store that it has touched."""
+    return resident_mib(pid) - shared_mib(pid)
+
+
 def _median_ms(call: Callable[[], object], calls: int = CALLS) -> float:
     return median(each_ms(call, calls))
 
@@ -82,7 +87,7 @@ def measure(report: Report, trials: int, island: paxos_ray.Island, directory: Pa
     table, small = tables["large"], tables["small"]
     host = small.pid()
     small.fill(8 * COLUMNS)  # this imports what the large actor will need
-    empty_mib = resident_mib(host)
+    empty_mib = _private_mib(host)
     remote: Any = ray.remote(num_cpus=0)
     saver = remote(Saver).remote()
     ray.get(saver.fill.remote(STATE_BYTES))
@@ -108,7 +113,7 @@ def measure(report: Report, trials: int, island: paxos_ray.Island, directory: Pa
         return 2 * _median_ms(lambda: first == second) + _median_ms(small.pid)
 
     versus(allowance_ms, "over_allowance", {"query": partial(_median_ms, table.pid)})
-    growth = (resident_mib(host) - empty_mib) * 2**20
+    growth = (_private_mib(host) - empty_mib) * 2**20
     report.figures["large_state.host_memory_over_state"] = [growth / STATE_BYTES]
 
     def load_ms() -> float:

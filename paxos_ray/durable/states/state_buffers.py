@@ -15,6 +15,7 @@ from paxos_ray.durable.data.buffer_index import BUFFERS, CHUNK_BYTES, BufferInde
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, ItemsPage, PageRequest
 
 _CHUNK_OVERHEAD: Final = ITEM_BYTES + len(chunk_key(0))
+_SPARSE_BYTES: Final = CHUNK_BYTES // 8
 
 type _Chunks = tuple[bytes, ...]
 
@@ -189,21 +190,27 @@ def _place(live: LiveBuffers, earlier: Buffers) -> tuple[int, ...]:
                 placed[new] = old_segments[old]
                 del vacant[old]
 
-    # 3. The rest go into the last segment while they fit into its chunk, or else into a new one.
+    # 3. Merge segments that removals have nearly emptied. Tiny chunks could not bypass the log.
     used = _segment_sizes(list(placed.values()), [sizes[new] for new in placed])
+    sparse = {segment for segment, size in used.items() if size < _SPARSE_BYTES}
+    if vacant and len(sparse) > 1:
+        placed = {new: segment for new, segment in placed.items() if segment not in sparse}
+        used = {segment: size for segment, size in used.items() if segment not in sparse}
+
+    # 4. The rest go into the emptiest segment while they fit in its chunk, or else into a new one.
     unused = count(max(old_segments, default=0) + 1)
-    last = max((segment for segment in used if used[segment] < CHUNK_BYTES), default=0)
-    space = CHUNK_BYTES - used[last] if last else 0
+    emptiest = min(used, key=used.__getitem__, default=0)
+    space = CHUNK_BYTES - used.get(emptiest, CHUNK_BYTES)
     for new, size in enumerate(sizes):
         if new in placed:
             continue
-        if size >= CHUNK_BYTES:
+        if size <= space:
+            placed[new] = emptiest
+            space -= size
+        else:
             placed[new] = next(unused)
-            continue
-        if size > space:
-            last, space = next(unused), CHUNK_BYTES
-        placed[new] = last
-        space -= size
+            if CHUNK_BYTES - size > space:
+                emptiest, space = placed[new], CHUNK_BYTES - size
     return tuple(map(placed.__getitem__, range(len(sizes))))
 
 

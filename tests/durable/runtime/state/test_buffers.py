@@ -134,6 +134,23 @@ def test_buffers_are_matched_by_identity_and_then_by_position(
     assert box.get(contents) == expected.get(contents)
 
 
+@pytest.mark.parametrize(
+    ("sizes", "removal"),
+    [("[2_000] * 2_000", "self.all = self.all[::20]"), ("[1_000, 65_000] * 40", "pass")],
+)
+def test_small_arrays_never_fill_many_tiny_chunks(island, traffic, boxes, sizes, removal):
+    box, expected = boxes["a"], Box()
+    fill = f"self.all = [noise(size, seed) for seed, size in enumerate({sizes})]"
+    change = "for each in self.all:\n if len(each) < 9_000: each += 1"
+    box.run(fill)
+    box.run(removal)
+    assert traffic.chunks_of(box, change) <= 4
+    island.kill_hosts()
+    expected.run(f"{fill}\n{removal}\n{change}")
+    contents = "[each.tobytes() for each in self.all]"
+    assert box.get(contents) == expected.get(contents)
+
+
 @pytest.mark.slow
 def test_50_000_small_arrays_are_packed(island, traffic, boxes):
     box = boxes["a"]
