@@ -79,7 +79,7 @@ class transient[T]:  # noqa: N801 - a decorator
     @overload
     def __init__(self: transient[Never], *, constant: bool = False) -> None: ...
     def __init__(self, make: Callable[[Any], T] | None = None, *, constant: bool = False) -> None:
-        if type(constant) is not bool or not (make is None or callable(make)):
+        if type(constant) is not bool or not (make is None or callable(make)):  # type: ignore[redundant-expr]
             raise InvalidClass("write @transient or @transient(constant=True) above a method")
         if constant:
             self._is_constant = True

@@ -1,12 +1,15 @@
 """Equality for handles, which are only names and are copied whenever their holder is reloaded."""
 
 import asyncio
-from typing import Any
+from typing import TYPE_CHECKING
 
 from paxos_ray.client.home import is_same_island
 from paxos_ray.machines.classes.running_method import in_workflow, level_of_method
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.by_value import is_unpacking
+
+if TYPE_CHECKING:
+    from paxos_ray.client.client import Client
 
 
 class Comparable:
@@ -14,7 +17,7 @@ class Comparable:
 
     __slots__ = ()
 
-    _client: Any
+    _client: Client
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Comparable) or _compares_by_identity():

@@ -28,12 +28,12 @@ class Process(NamedTuple):
 
 
 PROCESSES = {
-    "launching program": Process("island.launch", 596, "durable.host durable.runtime"),
-    "citizen": Process("citizen.actor", 446, "client.client coordinator durable.host handles"),
-    "starter": Process("transport.starter transport.registry", 221, "citizen storage"),
+    "launching program": Process("island.launch", 601, "durable.host durable.runtime"),
+    "citizen": Process("citizen.actor", 450, "client.client coordinator durable.host handles"),
+    "starter": Process("transport.starter transport.registry", 222, "citizen storage"),
     "detached step": Process(
         "hosting.step_actor durable.runtime.detached.detached transport.registry",
-        651,
+        672,
         "citizen coordinator durable.host.host island storage",
     ),
 }

@@ -34,7 +34,7 @@ class KeysRequest(PageRequest):
     def __hash__(self) -> int:
         return hash((*self, self.keys))
 
-    def _replace(self, /, **fields: Any) -> Self:  # type: ignore[override]
+    def _replace(self, /, **fields: Any) -> Self:
         changed = super()._replace(**fields)
         changed.keys = self.keys
         return changed
