@@ -69,7 +69,7 @@ class ArchivedValues:
         return name in self._ids
 
     def upload(self, content: Content, source: PieceSource) -> bool:
-        """Like `write`, but thread-safe, because it does not update the listing."""
+        """Write a value without updating the listing, which makes it thread-safe."""
 
         def copied() -> Iterator[bytes]:
             for number in range(content.pieces):
