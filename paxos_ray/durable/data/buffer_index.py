@@ -17,7 +17,7 @@ BUFFERS: Final = 1 << 48
 
 CHUNK_BYTES: Final = 64 << 10
 
-_MARK: Final = b"\0buffers"  # no pickle starts with a zero
+_MARK: Final = b"\x00buffers"  # no pickle starts with a zero
 _VERSION: Final = 1
 _HEAD: Final = struct.Struct("<8sB16sII")  # mark, version, revision, buffer count, table size
 
