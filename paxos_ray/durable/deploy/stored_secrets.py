@@ -93,7 +93,7 @@ def _new_credentials(
 
 
 def _pickles_of(code: Code) -> list[bytes]:
-    others = (each for _, _, each in code["companions"] + code["related"])
+    others = (each for _, _, each in (*code["companions"], *code.get("related", ())))
     return [code["arguments"], code["code"], *others]
 
 

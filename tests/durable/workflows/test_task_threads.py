@@ -58,8 +58,9 @@ def test_a_run_can_be_replayed_inside_a_task():
 
 def test_an_actor_that_keeps_its_loop_sees_the_tasks_of_earlier_turns():
     code = SimpleNamespace(hosting=SimpleNamespace(shared_loop=False))
-    turn, instance = SimpleNamespace(is_cancelled=False), SimpleNamespace(loop=None)
-    loops = ActorLoops(code, "shop", None)
+    turn, instance = SimpleNamespace(is_cancelled=False), SimpleNamespace(loop=None, object=None)
+    transients = SimpleNamespace(others=(), has_others=lambda _: False)
+    loops = ActorLoops(code, transients, "shop", None)
 
     async def connect():
         return asyncio.create_task(asyncio.sleep(3_600))
