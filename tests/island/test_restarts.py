@@ -232,6 +232,7 @@ def test_two_clusters_do_not_share_a_directory(name: str, tmp_path: Path, monkey
     (tmp_path / other).symlink_to(tmp_path / name)
     before = files(tmp_path, name)
     monkeypatch.setattr("paxos_ray.island.launcher.await_files", lambda *_: None)
+    monkeypatch.setattr("paxos_ray.island.launcher.is_storage_recorded", lambda _: False)
     with pytest.raises(StorageError, match="another island"):
         launch(other, storage=tmp_path, timeout_s=SOON_S)
     assert other not in islands() and files(tmp_path, name) == before
