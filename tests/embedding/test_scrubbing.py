@@ -190,11 +190,11 @@ def test_a_command_rebuilds_large_files_of_0_15(embed, folder, monkeypatch):
     check_survivors(embed())
 
 
-def test_a_command_scrubs_a_stopped_folder_of_0_15_that_0_16_still_opens(folder):
+def test_a_command_scrubs_a_stopped_folder_of_0_15_that_0_18_still_opens(folder):
     run(PROGRAM, folder, "0.15.0")
     erase_offline(folder)
     assert places_by_file(folder) == {}
-    run(READ_BOB, folder, "0.16.0")
+    run(READ_BOB, folder, "0.18.0")
 
 
 def test_entries_stay_until_they_are_archived(embed, folder, tmp_path, monkeypatch, caplog):
