@@ -189,8 +189,8 @@ class ItemPacker:
         if self._archived_bytes > COSTLY_BYTES_PER_HOUR:
             self._warn(
                 f"these actors added more than {COSTLY_BYTES_PER_HOUR / 1e9:.2g} GB to the "
-                "island's archive within an hour, and it keeps every version for keep_s. Shorten "
-                "keep_s, or move them to an island that has backups instead of an archive"
+                "island's archive within an hour, and it keeps every version. Pass a shorter "
+                "`keep`, or move them to an island that has backups instead of an archive"
             )
 
     def _check_wanted(self, turn: Turn) -> None:
