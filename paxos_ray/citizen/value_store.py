@@ -138,7 +138,9 @@ class LargeValues:
             with copy.lock:
                 self._abandon(id, copy)
                 self._pieces.delete(id)
-                copy.present, copy.checksums, copy.version = False, (), None
+                copy.present = False
+                copy.checksums = ()
+                copy.version = None
                 copy.used_at = -inf  # `lacking` forgets it
 
     def scrub(self, referenced: Iterable[Content]) -> None:

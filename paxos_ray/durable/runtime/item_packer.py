@@ -184,7 +184,8 @@ class ItemPacker:
     def _count_archived(self, size: int) -> None:
         now = real_time.monotonic()
         if now - self._hour_began > 3_600:
-            self._hour_began, self._archived_bytes = now, 0
+            self._hour_began = now
+            self._archived_bytes = 0
         self._archived_bytes += size
         if self._archived_bytes > COSTLY_BYTES_PER_HOUR:
             self._warn(

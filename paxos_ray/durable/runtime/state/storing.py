@@ -104,7 +104,8 @@ class StateWriter:
         with suppress(CannotSnapshot, TooLarge), instance.collections:
             state, buffers = self._class.pack(instance.object, instance.buffers)
             if instance.version == self._class.generation and instance.collections.are_as_stored:
-                instance.state, instance.buffers = state, buffers
+                instance.state = state
+                instance.buffers = buffers
             elif buffers == instance.buffers:  # the next write must still store the new pickle
                 instance.buffers = buffers
 
