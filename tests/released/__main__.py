@@ -1,7 +1,5 @@
-"""Describe the API of the installed release in `tests/released/VERSION/surface.json`. See
+"""Describe the output of the installed release's commands in `VERSION/outputs.json`. See
 README.md."""
-
-from __future__ import annotations
 
 import json
 import logging
@@ -17,24 +15,20 @@ HERE = Path(__file__).parent
 
 
 def main() -> None:
-    """Describe the installed package, run its commands, and write the file."""
+    """Run the commands, and write the file."""
     version = metadata.version("paxos-ray")
-    folder = HERE / version
-    if (folder / "surface.json").exists():
+    path = HERE / version / "outputs.json"
+    if path.exists():
         sys.exit(f"{version} is released, and what it offered stays as it is: raise the version")
-    folder.mkdir(exist_ok=True)
+    path.parent.mkdir(exist_ok=True)
     ray.init(address="local", num_cpus=4, include_dashboard=False, logging_level=logging.ERROR)
-    surface = {**commands.present(), "outcomes": commands.outcomes("released", HERE)}
-    lines = []
-    for part, names in surface.items():
-        if isinstance(names, dict):
-            inner = ",\n".join(
-                f"  {json.dumps(key)}: {json.dumps(each)}" for key, each in names.items()
-            )
-            lines.append(f"{json.dumps(part)}: {{\n{inner}\n}}")
-        else:
-            lines.append(f"{json.dumps(part)}: {json.dumps(names)}")
-    (folder / "surface.json").write_text("{\n" + ",\n".join(lines) + "\n}\n", "utf-8")
+    path.write_text(described(commands.outcomes("released", HERE)), "utf-8")
+
+
+def described(outcomes: dict[str, dict[str, object]]) -> str:
+    """Format the outcomes as JSON, with one line for each command."""
+    lines = (f"{json.dumps(name)}: {json.dumps(each)}" for name, each in outcomes.items())
+    return "{\n" + ",\n".join(lines) + "\n}\n"
 
 
 if __name__ == "__main__":

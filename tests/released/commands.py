@@ -1,98 +1,25 @@
-"""Describes the program `paxos-ray`: its commands, their exit codes, and their JSON output."""
+"""Runs the commands of `paxos-ray`, and describes their exit codes and their JSON output."""
 
 from __future__ import annotations
 
-import ast
 import contextlib
 import io
 import json
-import re
 from collections import Counter
-from collections.abc import Callable, Iterator
-from importlib import metadata
+from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-import typer
-
-import paxos_ray
 from paxos_ray import Citizen, Government, Promise
 from paxos_ray import chaos as chaos_runs
 from paxos_ray.cli import main
-from paxos_ray.cli.app import app
 from paxos_ray.cli.commands import chaos
 from paxos_ray.cli.demo import command as demo
 from paxos_ray.cli.demo import word_count
-from tests.released.surface import Surface, plain
 
-VARIABLE = re.compile(r"(PAXOS_RAY|RAY)_\w+")
 BY_ID = {"digests", "top", "wrong", "refused", "pauses", "calls", "deeds", "changes"}
 """Keys whose value is a dict with a key for each citizen, word or fault."""
-
-
-def present() -> dict[str, Any]:
-    """Describe the installed package, as far as this is possible without an island."""
-    surface = Surface()
-    surface.read()
-    description = {"modules": surface.modules, "classes": surface.classes, **described()}
-    whole: dict[str, Any] = json.loads(json.dumps(description))
-    return whole
-
-
-def described() -> dict[str, Any]:
-    """Commands with their options and arguments, environment variables, and exit codes."""
-    command = typer.main.get_command(app)
-    return {
-        "programs": sorted(
-            script.name for script in metadata.distribution("paxos-ray").entry_points
-        ),
-        "commands": dict(_commands(command, "paxos-ray")),
-        "variables": sorted(variables()),
-        "exits": sorted({int(code) for code in re.findall(r"\b\d+\b", command.epilog or "")}),
-    }
-
-
-def _commands(command: Any, name: str) -> Iterator[tuple[str, dict[str, Any]]]:
-    parameters = [_parameter(each) for each in command.params]
-    yield (
-        name,
-        {
-            "arguments": [each for each in parameters if not each["options"]],
-            "options": {option: each for each in parameters for option in each["options"]},
-        },
-    )
-    for below, inner in sorted(getattr(command, "commands", {}).items()):
-        yield from _commands(inner, f"{name} {below}")
-
-
-def _parameter(parameter: Any) -> dict[str, Any]:
-    is_option = parameter.param_type_name == "option"
-    limits = parameter if hasattr(parameter, "min") else getattr(parameter, "type", None)
-    return {
-        "name": parameter.name,
-        "options": [*parameter.opts, *parameter.secondary_opts] if is_option else [],
-        "required": parameter.required,
-        "flag": getattr(parameter, "is_flag", False),
-        "many": parameter.nargs != 1 or getattr(parameter, "multiple", False),
-        "default": plain(parameter.default),
-        "least": getattr(limits, "min", None),
-        "most": getattr(limits, "max", None),
-    }
-
-
-def variables() -> set[str]:
-    """The environment variables that the package's source names."""
-    found = set()
-    for path in Path(paxos_ray.__file__).parent.rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text("utf-8"))):
-            if isinstance(node, ast.Constant) and isinstance(node.value, str):
-                if VARIABLE.fullmatch(node.value):
-                    found.add(node.value)
-    return found
-
-
-# -- what commands print with --json, and exit with ------------------------------------------
 
 
 def ran(*arguments: object) -> tuple[int, str]:

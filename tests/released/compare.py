@@ -13,13 +13,9 @@ from typing import Any
 Described = dict[str, Any]
 
 LISTS = {
-    "programs": "there is no program `{}` any more",
     "variables": "the environment variable {} is not looked at any more",
     "exits": "no command says that it exits with {} any more",
 }
-
-RENAMED = {"promise": "position"}
-"""The old names of renamed fields, and their present ones."""
 
 POSITIONAL = ("positional_only", "positional_or_keyword")
 NAMED = ("positional_or_keyword", "keyword_only")
@@ -163,15 +159,10 @@ def fields(where: str, old: Described | None, new: Described | None) -> Iterator
         yield f"`{where}` is no {old['of']} any more"
     elif isinstance(old["names"], dict):
         yield from value(f"`{where}`", old["names"], new["names"])
-    elif old["of"] == "tuple" and renamed(old["names"]) != new["names"]:
+    elif old["of"] == "tuple" and old["names"] != new["names"]:
         yield f"`{where}` is unpacked into {', '.join(new['names'])}, not {', '.join(old['names'])}"
-    elif new["names"][: len(old["names"])] != renamed(old["names"]):
+    elif new["names"][: len(old["names"])] != old["names"]:
         yield f"`{where}` begins with the fields {', '.join(old['names'])} no more"
-
-
-def renamed(names: list[str]) -> list[str]:
-    """The present names of fields. The old names are still members of the class."""
-    return [RENAMED.get(name, name) for name in names]
 
 
 def command(name: str, old: Described, new: Described | None) -> Iterator[str]:

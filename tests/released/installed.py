@@ -80,8 +80,7 @@ def unpacked(version: str) -> Path:
         UNPACKED.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=UNPACKED) as temporary:
             draft = Path(temporary, "release")
-            with zipfile.ZipFile(io.BytesIO(_archive(version))) as archive:
-                archive.extractall(draft)
+            archived(version, "paxos_ray").extractall(draft)
             # Releases 0.2.0 to 0.4.0 read their version from the metadata.
             metadata = draft / f"paxos_ray-{version}.dist-info" / "METADATA"
             metadata.parent.mkdir()
@@ -91,12 +90,13 @@ def unpacked(version: str) -> Path:
     return folder
 
 
-def _archive(version: str) -> bytes:
-    """The package of a release, as a zip file. Skips the test if git does not have its commit."""
+def archived(version: str, *paths: str) -> zipfile.ZipFile:
+    """These files and directories of a release. Skips the test if git does not have its commit."""
     commit = COMMITS[version]
-    command = ["git", f"--git-dir={ROOT / '.git'}", "archive", "--format=zip", commit, "paxos_ray"]
+    command = ["git", f"--git-dir={ROOT / '.git'}", "archive", "--format=zip", commit, *paths]
     try:
-        return subprocess.run(command, capture_output=True, check=True).stdout
+        done = subprocess.run(command, capture_output=True, check=True)
+        return zipfile.ZipFile(io.BytesIO(done.stdout))
     except FileNotFoundError:
         cause = "git is not installed"
     except subprocess.CalledProcessError as error:

@@ -1,12 +1,14 @@
-"""Describes the API of a release: names with their arguments, fields and base classes.
+"""Describes the API of the imported release: its names, arguments, fields, bases and commands.
 
-It inspects the installed package. The description consists of JSON values. See README.md."""
+The description consists of JSON values. As a program, this module prints it, so that a test can
+describe an earlier release in another process. It must therefore import nothing from `tests`."""
 
 from __future__ import annotations
 
 import ast
 import dataclasses
 import inspect
+import json
 import re
 import sys
 import textwrap
@@ -15,17 +17,21 @@ import typing
 from collections.abc import Iterator
 from enum import Enum
 from importlib import import_module
+from pathlib import Path
 from types import UnionType
 from typing import Any
 
+import typer
 from annotationlib import Format, get_annotations
 
+import paxos_ray
+from paxos_ray.cli.app import app
+
 PACKAGE = "paxos_ray"
-MODULES = ("", "chaos", "core", "machines", "procession", "simulation", "testing")
+MODULES = ("", "chaos", "core", "procession", "simulation", "testing")
 """The modules whose `__all__` is for users."""
 
-NAMED = (f"{PACKAGE}.actors.wire.VERSION", f"{PACKAGE}.simulation.scenario")
-"""Other names in the documentation."""
+VARIABLE = re.compile(r"(PAXOS_RAY|RAY)_\w+")
 
 PROTOCOLS = re.compile(
     r"__(call|a?enter|a?exit|a?iter|a?next|await|len|getitem|contains|lt|le|add|int|bool|getattr)__"
@@ -45,6 +51,16 @@ INTERNAL = re.compile(
 MADE = {f"{PACKAGE}.{name}" for name in ("Context", "Legislator", "Promise")}
 """The classes in `paxos_ray` that programs create instances of, for example in their tests, besides
 errors and classes with fields. Of the other classes, they only receive instances."""
+
+
+def described() -> dict[str, Any]:
+    """Describe the imported package, as far as this is possible without an island."""
+    surface = Surface()
+    surface.read()
+    names = {"modules": surface.modules, "classes": surface.classes}
+    description = {"version": paxos_ray.__version__, **names, **command_line()}
+    whole: dict[str, Any] = json.loads(json.dumps(description))
+    return whole
 
 
 class Surface:
@@ -73,13 +89,6 @@ class Surface:
         for module, names in offered.items():
             self.modules[module] = {name: self.describe(value) for name, value in names.items()}
             self.modules[module].pop("__version__", None)
-        for dotted in NAMED:
-            module, _, name = dotted.rpartition(".")
-            try:
-                self.modules[dotted] = {"": self.describe(import_module(dotted))}
-            except ImportError:
-                getattr(import_module(module), name)  # its value differs by release
-                self.modules.setdefault(module, {})[name] = {"is": "value"}
 
     def describe(self, value: Any) -> dict[str, Any]:
         """One object: a class, a function, a module, or a value."""
@@ -313,3 +322,56 @@ def plain(value: Any) -> Any:
     if isinstance(value, UnionType):  # Python 3.14 renamed this class
         return "<a UnionType>"
     return f"<a {type(value).__name__}>"
+
+
+def command_line() -> dict[str, Any]:
+    """Commands with their options and arguments, environment variables, and exit codes."""
+    command = typer.main.get_command(app)
+    return {
+        "commands": dict(_commands(command, "paxos-ray")),
+        "variables": sorted(variables()),
+        "exits": sorted({int(code) for code in re.findall(r"\b\d+\b", command.epilog or "")}),
+    }
+
+
+def _commands(command: Any, name: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    parameters = [_parameter(each) for each in command.params]
+    yield (
+        name,
+        {
+            "arguments": [each for each in parameters if not each["options"]],
+            "options": {option: each for each in parameters for option in each["options"]},
+        },
+    )
+    for below, inner in sorted(getattr(command, "commands", {}).items()):
+        yield from _commands(inner, f"{name} {below}")
+
+
+def _parameter(parameter: Any) -> dict[str, Any]:
+    is_option = parameter.param_type_name == "option"
+    limits = parameter if hasattr(parameter, "min") else getattr(parameter, "type", None)
+    return {
+        "name": parameter.name,
+        "options": [*parameter.opts, *parameter.secondary_opts] if is_option else [],
+        "required": parameter.required,
+        "flag": getattr(parameter, "is_flag", False),
+        "many": parameter.nargs != 1 or getattr(parameter, "multiple", False),
+        "default": plain(parameter.default),
+        "least": getattr(limits, "min", None),
+        "most": getattr(limits, "max", None),
+    }
+
+
+def variables() -> set[str]:
+    """The environment variables that the package's source names."""
+    found = set()
+    for path in Path(paxos_ray.__file__).parent.rglob("*.py"):
+        for node in ast.walk(ast.parse(path.read_text("utf-8"))):
+            if isinstance(node, ast.Constant) and isinstance(node.value, str):
+                if VARIABLE.fullmatch(node.value):
+                    found.add(node.value)
+    return found
+
+
+if __name__ == "__main__":
+    json.dump(described(), sys.stdout)

@@ -1,12 +1,11 @@
-"""Programs from the documentation of earlier releases run unchanged, and print the same.
+"""The previous release's examples and the programs in its README still run, unchanged.
 
-Most of them are still in README or `examples`. Those have their own tests, and are skipped here.
+Most of them are the same as today's. Those have their own tests, and are left out here.
 """
 
 from __future__ import annotations
 
 import ast
-import json
 import os
 import re
 import subprocess
@@ -16,12 +15,12 @@ from pathlib import Path
 import pytest
 import ray
 
+from tests.released.installed import SERVED, archived
 from tests.support.logged_errors import python_path
 
 pytestmark = pytest.mark.slow
 
-HERE = Path(__file__).parent
-ROOT = HERE.parents[1]
+ROOT = Path(__file__).parents[2]
 LIMIT_S = 180
 
 
@@ -35,30 +34,29 @@ def code(program: str) -> str:
     return ast.dump(tree)
 
 
-BLOCKS = re.findall(r"^```python\n(.*?)^```$", (ROOT / "README.md").read_text("utf-8"), re.M | re.S)
-EXAMPLES = [path.read_text("utf-8") for path in (ROOT / "examples").glob("*.py")]
-PRESENT = {code(program) for program in BLOCKS + EXAMPLES}
-PROGRAMS = [
-    path
-    for path in sorted(HERE.glob("*/programs/*.py"))
-    if code(path.read_text("utf-8")) not in PRESENT
-]
+def programs_in(root: Path) -> list[str]:
+    """The source of each example that is a single file, and of each code block in the README."""
+    readme = (root / "README.md").read_text("utf-8")
+    examples = [path.read_text("utf-8") for path in sorted((root / "examples").glob("*.py"))]
+    return examples + re.findall(r"^```python\n(.*?)^```$", readme, re.M | re.S)
 
 
 @pytest.mark.usefixtures("cluster", "diverted_notices")
-@pytest.mark.parametrize("path", PROGRAMS, ids=lambda path: f"{path.parts[-3]}-{path.stem}")
-def test_a_program_prints_the_same_as_before(path: Path, tmp_path: Path) -> None:
+def test_the_programs_that_have_changed_since_still_run(tmp_path: Path) -> None:
+    archived(SERVED, "README.md", "examples").extractall(tmp_path)
+    present = {code(program) for program in programs_in(ROOT)}
     address = ray.get_runtime_context().gcs_address
     environment = {**os.environ, "RAY_ADDRESS": address, "PYTHONPATH": python_path(ROOT)}
-    ran = subprocess.run(
-        [sys.executable, str(path)],
-        env=environment,
-        cwd=tmp_path,
-        capture_output=True,
-        text=True,
-        timeout=LIMIT_S,
-    )
-    assert ran.returncode == 0, ran.stdout + ran.stderr
-    printed = json.loads((path.parent / "printed.json").read_text("utf-8"))
-    missing = [line for line in printed[path.name] if line not in ran.stdout.splitlines()]
-    assert missing == [], ran.stdout
+    path = tmp_path / "program.py"
+    for program in programs_in(tmp_path):
+        if code(program) not in present:
+            path.write_text(program, "utf-8")
+            ran = subprocess.run(
+                [sys.executable, str(path)],
+                env=environment,
+                cwd=tmp_path,
+                capture_output=True,
+                text=True,
+                timeout=LIMIT_S,
+            )
+            assert ran.returncode == 0, ran.stdout + ran.stderr

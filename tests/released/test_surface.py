@@ -1,37 +1,30 @@
-"""The API of earlier releases still works: names, arguments, fields, errors and commands."""
+"""What the previous release's manual shows still works: names, arguments, fields and commands."""
 
 from __future__ import annotations
 
 import copy
 import json
-import re
+import os
+import pkgutil
+import subprocess
+import sys
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.released import commands
+from tests.released import commands, surface
 from tests.released.compare import Comparison, outcome
+from tests.released.installed import SERVED, unpacked
+from tests.released.manual import Manual
 
-RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/surface.json"))
+HERE = Path(__file__).parent
 
-SMALLER = "the search ends within a minute, and does what it did when given the old numbers"
 INTENDED = {
-    "the environment variable PAXOS_RAY_POLLING is not looked at any more": (
-        "it switched polling off, and no process polls any more"
-    ),
-    "`paxos_ray.machines.Replica.deployed.timers` is no `typing.Generic` any more: `isinstance "
-    "typing.Generic` misses it": "that base only served type checkers, and had no parameter left",
     "`paxos_ray.NestedObjectRef` is gone: importing it fails": (
         "what it warned of is an error now, as the changelog says"
     ),
-    "`paxos_ray.ActorHandle.__getattr__.references.warn_of_nested` is gone: AttributeError": (
-        "only handles called it, and the reference never had it"
-    ),
-    "the default of `paxos_ray.simulation.Bounds(changes=…)` is 0, and was 1": SMALLER,
-    "the default of `paxos_ray.simulation.Bounds(faults=…)` is 0, and was 1": SMALLER,
-    "the default of `paxos-ray explore --changes` is 0, and was 1": SMALLER,
-    "the default of `paxos-ray explore --faults` is 0, and was 1": SMALLER,
     **{
         f"the default of `{option}` is None, and was {was}": (
             "a restart now treats an omitted option differently from an explicit one"
@@ -57,72 +50,63 @@ INTENDED = {
 }
 """Intended differences, with the reason why they are harmless."""
 
-UNSEEN = {
-    r"the default of `.*\.options\((overload|in_parents_place)=…\)` is None,": (
-        "None keeps the method's value, which at first is the former default"
-    ),
-    r"(the default of )?`paxos_ray\.(machines\.)?(LEVEL|(decode|Context)\(level=…\))` is \d+,": (
-        "each feature level knows all that earlier ones knew"
-    ),
-    r"`paxos_ray\.(core\.Legislator\.log\.(after|since)|machines\.read_entry|Context)\b.*promise": (
-        "the argument is called `position` now, and taken by either name: tests/core/test_renamed"
-    ),
-    r"`paxos_ray\.Government(\(promise=…\)`|`: a new argument, 'position')": (
-        "the field is taken by either name: tests/core/test_renamed"
-    ),
-    r"`paxos_ray\.procession\.(Shifter|Walk)\b.*(queue|node)": (
-        "both take what they took; a base class of the queue is named where the queue was"
-    ),
-    r"`paxos_ray\.machines\.\w+\.(changes|queries)(` (gives no Method|is no `typing\.Generic`)"
-    r"|\.(consistency|options|options_of|patience_s)` is gone)": (
-        "another class of the same name was described"
-    ),
-    r"`paxos_ray\.LargeMap\.idempotency_key(\.attach_to_standard` is gone|` is unpacked)": (
-        "only handles used it, and the reference never had it"
-    ),
-    r"`paxos_ray\.machines\.\w+\.owned\.of` is gone": (
-        "only queues and rate limiters called it, and the reference never had it"
-    ),
-    r"`paxos_ray\.machines\.(Election|Lock|Semaphore)\.load_single` is gone": (
-        "only `load` of the same class called it"
-    ),
-    r"`paxos_ray\.(Actor|Run|Step)Context\.(closed|deletes|messages|timers|send|is_of|note_call"
-    r"|(id|key|waits)_for|id_for_run|\w+_on|keeps_waiting|may_repeat|waiting_writes)` is gone": (
-        "only handles and hosts used these members, and the reference never had them"
-    ),
-}
-"""Patterns of differences that no program can notice, with the reason. They match the beginning of
-a sentence."""
-
-
-def is_intended(difference: str) -> bool:
-    return difference in INTENDED or any(re.match(pattern, difference) for pattern in UNSEEN)
-
 
 @pytest.fixture(scope="module")
 def present() -> dict[str, Any]:
-    return commands.present()
+    return surface.described()
 
 
-def offered(release: Path) -> dict[str, Any]:
-    surface: dict[str, Any] = json.loads((release / "surface.json").read_text("utf-8"))
-    return surface
+@pytest.fixture(scope="module")
+def manual() -> Manual:
+    return Manual(SERVED)
+
+
+@pytest.fixture(scope="module")
+def documented(manual: Manual) -> dict[str, Any]:
+    """The part of the previous release's API that its manual shows."""
+    environment = {**os.environ, "PYTHONPATH": str(unpacked(SERVED))}
+    command = [sys.executable, "-P", surface.__file__]
+    done = subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=True)
+    return manual.shown(json.loads(done.stdout))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
-def test_the_api_of_earlier_releases_is_complete(release: Path, present: dict[str, Any]) -> None:
-    broken = Comparison(offered(release), present).breaks()
-    assert [each for each in broken if not is_intended(each)] == []
+def test_the_documented_api_is_complete(
+    documented: dict[str, Any], present: dict[str, Any]
+) -> None:
+    broken = Comparison(documented, present).breaks()
+    assert [each for each in broken if each not in INTENDED] == []
+
+
+@pytest.mark.slow
+def test_only_what_the_manual_shows_is_compared(documented: dict[str, Any]) -> None:
+    assert documented["version"] == SERVED
+    classes = documented["classes"]
+    island = classes[documented["modules"]["paxos_ray"]["Island"]["class"][0]]["members"]
+    entry = classes[documented["modules"]["paxos_ray.core"]["Entry"]["class"][0]]["members"]
+    assert "renew" in island and "client" not in island
+    assert "position" in entry and "promise" not in entry
+    assert "HistoryRecorder" in documented["modules"]["paxos_ray.simulation"]
+    assert "CrewError" not in documented["modules"]["paxos_ray.simulation"]
+
+
+@pytest.mark.slow
+def test_the_names_in_the_manual_and_the_examples_can_be_imported(manual: Manual) -> None:
+    names = manual.imported_names()
+    assert {"paxos_ray.http.router", "paxos_ray.core.log.Log", "paxos_ray.launch"} <= names
+    if find_spec("pydantic_ai") is None:  # only the gate's `agent` step installs it
+        names = {name for name in names if not name.startswith("paxos_ray.agents.")}
+    for name in sorted(names):
+        if f"`{name}` is gone: importing it fails" not in INTENDED:
+            pkgutil.resolve_name(name)
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
 def test_the_json_output_of_commands_is_compatible(name: str) -> None:
-    came = commands.outcomes(name, Path(__file__).parent)  # with the records of all releases
-    for release in RELEASES:
-        for command, old in offered(release)["outcomes"].items():
-            assert list(outcome(command, old, came[command])) == []
+    came = commands.outcomes(name, HERE)  # with the records of all releases
+    for command, old in json.loads((HERE / SERVED / "outputs.json").read_text("utf-8")).items():
+        assert list(outcome(command, old, came[command])) == []
 
 
 # -- the comparison finds what breaks programs, and nothing else -----------------------------
