@@ -101,7 +101,7 @@ def _describe_key(key: str) -> str:
     if key.startswith(run_values.PACKS):
         return "items or arrays of a durable actor"
     name, map_key = split_key(key)
-    return f"{map_key!r} of large map {name!r}" if name else "a value of a workflow's run"
+    return f"{map_key!r} of large map {name!r}" if name else "a value of a call or a run"
 
 
 def by_content(references: Iterable[tuple[str, Any]]) -> dict[Content, list[str]]:

@@ -14,6 +14,7 @@ from types import NoneType
 from typing import Any, Final, NamedTuple, TypeAliasType, get_args, get_origin
 
 from paxos_ray.durable.code.class_survey import survey_of
+from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.data.deployment_fields import Deployment, source_of
 from paxos_ray.machines.classes.deployed_class import companion_classes
 from paxos_ray.machines.pickling.annotations import annotations_of, resolved
@@ -33,11 +34,15 @@ LITERAL: Final = "="
 """An alternative whose arguments are the allowed values."""
 RECORD: Final = "()"
 """An alternative for a tuple with one argument for each element."""
+KEYS: Final = "{}"
+"""An alternative for a `TypedDict`, whose arguments are its keys, each with its shape."""
+ITEMS: Final = "[]"
+"""An alternative for a durable collection, whose last argument is the shape of its items."""
 
 _VERSION: Final = 1
 _MAX_DEPTH: Final = 6  # a type alias may be recursive
 _UNKNOWN: Final[Shape] = ((UNKNOWN, ()),)
-_QUALIFIERS: Final = typing.Annotated, typing.Final
+_QUALIFIERS: Final = typing.Annotated, Final, typing.Required, typing.NotRequired, typing.ReadOnly
 
 
 class TypeChange(NamedTuple):
@@ -201,11 +206,16 @@ class _ShapeReader:
         parts = tuple(self._shape(each, depth - 1) for each in arguments if each is not ...)
         if cls is tuple and arguments and ... not in arguments:
             return ((RECORD, parts),)
+        if typing.is_typeddict(cls):
+            keys = {key: resolved(each, cls) for key, each in annotations_of(cls).items()}
+            # Records can contain themselves under many keys, so they use up the depth faster.
+            shapes = {key: self._shape(each, max(depth - 2, 0)) for key, each in keys.items()}
+            return ((KEYS, tuple(sorted(shapes.items()))),)
         return self._class_shape(cls, parts)
 
     def _class_shape(self, cls: type, arguments: tuple[Shape, ...]) -> Shape:
-        if typing.is_typeddict(cls):
-            return ((name_of(dict), ()),)
+        if issubclass(cls, DurableCollection):
+            return ((ITEMS, arguments),)
         if issubclass(cls, Enum) and getattr(self._cls, "model_config", {}).get("use_enum_values"):
             values = tuple(member.value for member in cls if type(member.value) in (str, int))
             return (name_of(cls), ()), (LITERAL, values)

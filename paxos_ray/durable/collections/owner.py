@@ -224,6 +224,11 @@ def touched_items(collection: DurableCollection) -> list[Any]:
     return list(collection._table.touched.values())
 
 
+def item_checks(collection: DurableCollection) -> dict[object, Callable[[Any, int], None]]:
+    """See `ItemTable.checks`."""
+    return collection._table.checks
+
+
 def _outside_a_turn() -> NoContext:
     return NoContext(
         "a DurableList or DurableDict can only be used in the turns of its own actor: use its "

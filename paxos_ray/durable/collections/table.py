@@ -85,7 +85,8 @@ class ItemTable:
 
     __slots__ = (
         *("_freed_bytes", "_key_page_bytes", "_known", "_last_page", "_removed", "_rows"),
-        *("_rows_bytes", "has_outdated", "is_stored", "number", "source", "touched", "unused_from"),
+        *("_rows_bytes", "checks", "has_outdated", "is_stored", "number", "source", "touched"),
+        "unused_from",
     )
 
     def __init__(self, source: ItemSource | None = None, number: int = 0) -> None:
@@ -96,6 +97,8 @@ class ItemTable:
         """See `ItemChanges`."""
         self.has_outdated = False
         """Whether this turn used an item that was stored when its class had different fields."""
+        self.checks: dict[object, Callable[[Any, int], None]] = {}
+        """The functions that check each loaded value, given the generation that wrote it."""
         self.touched: dict[str, Any] = {}
         """The values that this turn set or may have changed in place."""
         self._rows: Pages[str, Fields] = Pages()  # the `StoredItem` of each key known to exist
@@ -273,6 +276,7 @@ class ItemTable:
     def twin(self, source: ItemSource, number: int) -> ItemTable:
         """Return a table with the same values and `changes` that reads from another source."""
         twin = ItemTable(source, number)
+        twin.checks = self.checks
         twin.is_stored = self.is_stored
         twin.unused_from = self.unused_from
         twin.touched = self.touched.copy()

@@ -284,8 +284,9 @@ class ActorClass:
             loader = self.loader(generation, is_copy)
             loader.buffers = buffers or ()
             instance = self._load_with(loader, state, migrate, is_copy)
-        if generation < self.types.since or (migrate and self.types.since):
-            self.types.check(instance, generation)
+        types = self.types
+        if types.since and (generation < types.since or migrate or types.covers_items):
+            types.check(instance, generation)
         return instance
 
     def _load_with(
@@ -449,7 +450,10 @@ class ActorClass:
         loader.warn = self._warn
         loader.refuses_renames = self._refuses_renames
         with HomeClientScope(self.client):
-            return loader.load_complete(pickled)
+            value = loader.load_complete(pickled)
+        if self._refuses_renames and self.types.since:
+            self.types.check(value, generation=0)
+        return value
 
     def _check_fields(self, instance: Any, loader: StateLoader) -> None:
         """Raise `Mismatch` if any value left in the actor after a migration is missing a field."""

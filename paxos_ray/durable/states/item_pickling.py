@@ -51,14 +51,17 @@ class ItemPickler:
         """
         try:
             if not self._class.needs_loader(item.packed):
-                return pickle.loads(item.packed)
-            loader = self._loader(item, table, is_copy=False)
-            with HomeClientScope(self._client):
-                value = (loader.load if migration else loader.load_complete)(item.packed)
-            if migration is not None:
-                migration.take_over(loader)
-            elif item.version < self._class.types.since:
-                self._class.types.check(value, item.version)
+                value = pickle.loads(item.packed)
+            else:
+                loader = self._loader(item, table, is_copy=False)
+                with HomeClientScope(self._client):
+                    value = (loader.load if migration else loader.load_complete)(item.packed)
+                if migration is not None:
+                    migration.take_over(loader)
+                elif item.version < self._class.types.since:
+                    self._class.types.check(value, item.version)
+            for check in table.checks.values() if migration is None else ():
+                check(value, item.version)
             return value
         except NoContext, TurnCancelled:
             raise

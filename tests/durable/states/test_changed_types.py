@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import MigrationFailed
+from paxos_ray import InvalidArguments, MigrationFailed
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.testing import LocalIsland
 from tests.support.soon import until
@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from enum import Enum, StrEnum
 from typing import *
 import attrs, pydantic
-from paxos_ray import DurableDict, context, query, step, workflow
+from paxos_ray import DurableDict, DurableList, context, query, step, workflow
 
 class Status(Enum):
     PAID = "paid"
@@ -43,6 +43,11 @@ class Shop:
         self.bills = {{"a": [make()]}}
     def keep_item(self):
         self.bills = DurableDict({{"a": [make()]}})
+    def take(self, bill):
+        self.bills = {{"a": [bill]}}
+    @query
+    def evaluate(self, expression):
+        return repr(eval(expression, {{"status": self.bills["a"][0].status}}))
     def touch(self):
         self.touched = self.version
     @query
@@ -56,6 +61,10 @@ class Shop:
 
 def convert(shop):
     shop.bills["a"] = [Bill(status=Status(shop.bills["a"][0].status))]
+
+def convert_items(shop):
+    items = shop.bills["a"][0].status
+    items[0] = Status(items[0])
 
 def read(shop):
     shop.bills["a"]
@@ -178,6 +187,61 @@ def test_an_item_is_checked_even_after_its_actor_was_stored(deploy: Deploy, sour
         with pytest.raises(MigrationFailed, match=r"Bill.status"):
             deploy("Status", migrate=migrate, source=source).status()
     assert "Status.PAID" in deploy("Status", migrate="convert", source=source).status()
+
+
+@pytest.mark.parametrize("key", ["{}", "NotRequired[{}]", "ReadOnly[list[{}] | {}]"])
+def test_the_keys_of_a_typed_dict_are_checked(deploy: Deploy, key: str) -> None:
+    def with_key(annotation: str, more: str = "") -> Any:
+        head = f"class Row(TypedDict):\n    paid: {key.replace('{}', annotation)}\n    {more}\n"
+        return deploy("list[Row]", "[{'paid': 'paid'}]", head=head + DATACLASS)
+
+    with_key("str").keep()
+    assert with_key("str | None", more="rows: 'list[Row]'").status() == "[{'paid': 'paid'}]"
+    with pytest.raises(MigrationFailed, match=r"Bill.status"):
+        with_key("Status").status()
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "item"),
+    [
+        ("DurableList[{}]", "DurableList(['paid'])", "status[0]"),
+        ("DurableDict[str, {}] | None", "DurableDict(a='paid')", "status.get_many(['a'])"),
+        ("dict[int, DurableList[{}]]", "{1: DurableList(['paid'])}", "status[1][0]"),
+    ],
+)
+def test_the_item_type_of_a_collection_is_checked(
+    island: LocalIsland, deploy: Deploy, annotation: str, value: str, item: str
+) -> None:
+    deploy(annotation.format("str"), value).keep()
+    assert "'paid'" in deploy(annotation.format("str | int"), value).evaluate(item)
+    shop = deploy(annotation.format("Status"), value)
+    shop.touch()
+    island.kill_hosts()
+    with pytest.raises(MigrationFailed, match=r"Bill.status"):
+        shop.evaluate(item)
+    shop.keep()  # new code may store what it likes
+    island.kill_hosts()
+    assert "'paid'" in shop.evaluate(item)
+
+
+def test_a_migration_converts_the_items_of_a_collection(
+    island: LocalIsland, deploy: Deploy
+) -> None:
+    deploy("DurableList[str]", "DurableList(['paid'])").keep()
+    shop = deploy("DurableList[Status]", migrate="convert_items")
+    shop.touch()
+    island.kill_hosts()
+    assert "Status.PAID" in shop.evaluate("status[0]")
+
+
+def test_a_late_caller_cannot_pass_a_value_of_the_former_type(deploy: Deploy) -> None:
+    deploy("str").touch()
+    shop = deploy("Status")
+    module = sys.modules[MODULE]
+    with pytest.raises(InvalidArguments, match=r"Bill.status"):
+        shop.take(module.Bill("paid"))
+    shop.take(module.Bill(module.Status.PAID))
+    assert "Status.PAID" in shop.status()
 
 
 def test_a_run_pauses_instead_of_reading_an_old_result(deploy: Deploy) -> None:
