@@ -44,7 +44,7 @@ def beside_files(report: Report, trials: int, island: paxos_ray.Island, director
         return time.perf_counter() - began
 
     def write_files() -> None:
-        from paxos_ray.system_files import sync_to_disk  # `side_by_side` runs earlier releases
+        from paxos_ray.system.files import sync_to_disk  # `side_by_side` runs earlier releases
 
         for path in paths:
             path.write_bytes(noise)

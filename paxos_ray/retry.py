@@ -6,7 +6,7 @@ import math
 from collections.abc import Awaitable, Coroutine
 from typing import Any
 
-from paxos_ray import real_time
+from paxos_ray.system import real_time
 
 log = logging.getLogger("paxos_ray")
 

@@ -360,6 +360,6 @@ def held_process_changes() -> None:
     Some tests replay runs or import versions without an island. A step from an earlier test that
     finishes late must not undo the changes they rely on.
     """
-    from paxos_ray.process_changes import Hold
+    from paxos_ray.system.process_changes import Hold
 
     Hold()

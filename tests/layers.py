@@ -4,9 +4,9 @@
 # sessions, real and simulated citizens write the same records, and chaos uses the simulator's
 # checkers. "" is `paxos_ray/__init__.py`: it collects the public names, which the commands use.
 LAYERS = (
-    *("lazy", "real_time", "fork_safety", "frames", "process_changes"),
-    *("released_names", "procession", "core", "machines", "system", "system_files"),
-    *("system_resources", "own_release", "retry", "wire"),
+    *("lazy", "system"),
+    *("released_names", "procession", "core", "machines"),
+    *("own_release", "retry", "wire"),
     *("storage", "client", "handles", "durable", "recording", "simulation", "serving", "local"),
     *("testing", "lines", "transport", "citizen", "hosting", "coordinator", "island", "embedding"),
     *("remote_clients", "gateway", "chaos", "", "agents", "http", "cli"),

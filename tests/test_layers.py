@@ -20,7 +20,7 @@ RANKS = {layer: rank for rank, layer in enumerate(LAYERS)}
 # The commands may import only the public API: the names in these packages, but none of their
 # modules. They may also ask `system` about the machine.
 PUBLIC = {"paxos_ray", "paxos_ray.chaos", "paxos_ray.simulation", "paxos_ray.system"}
-PUBLIC |= {"paxos_ray.system_resources", "paxos_ray.http"}
+PUBLIC |= {"paxos_ray.system.resources", "paxos_ray.http"}
 # A command's child process runs the same release.
 PUBLIC |= {"paxos_ray.own_release"}
 # The live page also shows what programs have no use for.
@@ -56,7 +56,7 @@ PUBLIC |= {"paxos_ray.machines.actors.schema.step_phases"}
 # The extras import the public API. Only the router follows a group by its names.
 FOR_EXTRAS = {"paxos_ray", "paxos_ray.island.group_room", "paxos_ray.remote_clients.named_groups"}
 # Any layer may have a module-level lock, or read a signature.
-FOR_ALL = {"paxos_ray.fork_safety", "paxos_ray.machines.pickling.annotations"}
+FOR_ALL = {"paxos_ray.system.fork_safety", "paxos_ray.machines.pickling.annotations"}
 PUBLIC |= FOR_ALL
 # The router validates with classes that Ray may have pickled.
 FOR_EXTRAS |= {"paxos_ray.machines.pickling.stripped_classes"}

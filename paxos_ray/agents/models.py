@@ -16,7 +16,7 @@ from pydantic_ai.models.wrapper import WrapperModel
 
 import paxos_ray
 from paxos_ray.agents.steps import current
-from paxos_ray.fork_safety import module_lock
+from paxos_ray.system.fork_safety import module_lock
 
 _building = module_lock(globals(), "_building", threading.Lock)
 

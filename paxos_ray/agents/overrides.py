@@ -30,7 +30,7 @@ from pydantic_ai.models import Model
 from pydantic_ai.toolsets import DynamicToolset
 
 from paxos_ray.agents.streams import with_whole_answers
-from paxos_ray.fork_safety import module_lock
+from paxos_ray.system.fork_safety import module_lock
 
 OVERRIDE: Final = "paxos_ray override "
 """The name prefix used to register override models."""

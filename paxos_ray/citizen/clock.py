@@ -8,11 +8,10 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from hashlib import sha256
 
-from paxos_ray import real_time
 from paxos_ray.core import Legislator
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import SEED_BYTES, encode_clock
-from paxos_ray.system import machine_ids
+from paxos_ray.system import machine_ids, real_time
 
 BEAT_MS = 100
 """How often a thread checks whether the citizen can receive calls."""

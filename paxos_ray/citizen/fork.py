@@ -29,7 +29,7 @@ from typing import NoReturn
 
 from paxos_ray.machines.errors import CannotSnapshot, MachineError, format_error
 from paxos_ray.system import anonymous_file
-from paxos_ray.system_files import close_other_files, wait_readable
+from paxos_ray.system.files import close_other_files, wait_readable
 
 LIMIT_S = 300.0
 

@@ -31,7 +31,7 @@ from queue import SimpleQueue
 from paxos_ray.machines.paging.deferred_free import Large, set_release_handler
 from paxos_ray.retry import Deadline
 from paxos_ray.serving.pauses import Pacer
-from paxos_ray.system_resources import resident_bytes, return_free_memory
+from paxos_ray.system.resources import resident_bytes, return_free_memory
 
 SLOW_COLLECTION_S = 0.01
 """If a full collection uses more CPU time than this, later ones skip all existing objects."""

@@ -14,7 +14,7 @@ from paxos_ray.citizen.recorder import RecordingLock
 from paxos_ray.core import Legislator
 from paxos_ray.storage import disk_waits
 from paxos_ray.storage.disk_waits import MeanTime
-from paxos_ray.system_resources import thread_time_s
+from paxos_ray.system.resources import thread_time_s
 from paxos_ray.wire.messages import Pace
 
 PERIOD_S = 0.9

@@ -26,7 +26,7 @@ from paxos_ray.machines.classes.recorded_failures import FailuresByEntry
 from paxos_ray.machines.values.reprs import escaped_lines
 from paxos_ray.storage.copy_totals import WrongTotals
 from paxos_ray.storage.state_copy import CopyPart
-from paxos_ray.system_resources import free_memory_bytes
+from paxos_ray.system.resources import free_memory_bytes
 from paxos_ray.wire.errors import InvalidArgument, StorageError
 from paxos_ray.wire.reports import Holdings, InitialState
 from paxos_ray.wire.signing import recovery_count, root_of

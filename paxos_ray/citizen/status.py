@@ -20,7 +20,7 @@ from paxos_ray.machines.values.digest import digest
 from paxos_ray.serving.leader_reads import LeaderReads
 from paxos_ray.serving.queries import ReplicaQueries
 from paxos_ray.storage.disk_space import measure_disk
-from paxos_ray.system_resources import free_memory_bytes, resident_bytes
+from paxos_ray.system.resources import free_memory_bytes, resident_bytes
 from paxos_ray.wire.reports import CitizenReport, InstallProgress, Introduction
 from paxos_ray.wire.settings import TargetSize
 from paxos_ray.wire.version import __version__

@@ -7,8 +7,8 @@ import traceback
 from functools import cache
 from typing import NamedTuple
 
-from paxos_ray.frames import frames_of
 from paxos_ray.machines.classes.running_method import RunningMethod, running
+from paxos_ray.system.frames import frames_of
 
 log = logging.getLogger("paxos_ray")
 

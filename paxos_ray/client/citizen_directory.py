@@ -5,11 +5,11 @@ from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from typing import Any
 
-from paxos_ray import real_time
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.interfaces import Link, ProcessLost, RemoteProcess
 from paxos_ray.client.response import Response
 from paxos_ray.retry import spawn
+from paxos_ray.system import real_time
 from paxos_ray.wire.calls import Call
 
 AVOID_S = 2.0

@@ -17,7 +17,6 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any
 
-from paxos_ray import real_time
 from paxos_ray.client import blocking
 from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.encodable import PLACEHOLDER, check_sizes, encodable
@@ -48,6 +47,7 @@ from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.standard.roles import Ends
 from paxos_ray.machines.values.sizes import MAX_NAME_LENGTH
 from paxos_ray.retry import spawn
+from paxos_ray.system import real_time
 from paxos_ray.wire import calls
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import (

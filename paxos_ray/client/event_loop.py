@@ -13,10 +13,10 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from paxos_ray import real_time
 from paxos_ray.client import forks
-from paxos_ray.fork_safety import ForkStep, module_lock, on_fork
 from paxos_ray.retry import Deadline
+from paxos_ray.system import real_time
+from paxos_ray.system.fork_safety import ForkStep, module_lock, on_fork
 
 log = logging.getLogger("paxos_ray")
 

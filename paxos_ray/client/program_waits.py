@@ -10,9 +10,9 @@ import threading
 from concurrent.futures import Future
 from typing import Any, Final, NamedTuple
 
-from paxos_ray import real_time
 from paxos_ray.client.home import IslandId
 from paxos_ray.machines.context import current_context
+from paxos_ray.system import real_time
 
 _POLL_EXPIRY_S: Final = 2.0
 _SERVER_THREAD: Final = "AnyIO worker thread"  # a daemon thread that runs a `def` endpoint

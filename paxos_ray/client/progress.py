@@ -4,8 +4,8 @@ import contextlib
 import sys
 from collections.abc import Callable, Iterator
 
-from paxos_ray import real_time
 from paxos_ray.machines.values.reprs import escaped
+from paxos_ray.system import real_time
 
 LINE_INTERVAL_S = 2.0
 """The minimum interval between lines written to a file or a pipe."""

@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from paxos_ray import real_time
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.flow_control import FlowControl
 from paxos_ray.client.response import Response
@@ -22,6 +21,7 @@ from paxos_ray.machines.operations import REGISTRY, Operation, kind_in_name, wit
 from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.standard.roles import Action
 from paxos_ray.retry import Backoff
+from paxos_ray.system import real_time
 
 CHECK_INTERVAL_S: Final = 0.05
 """How often a waiting step checks for free space or cancellation."""

@@ -5,11 +5,11 @@ import inspect
 from collections.abc import Callable
 from typing import Any, Final, Never, Self, overload
 
-from paxos_ray import real_time
 from paxos_ray.durable.unstored.constants import Cell, Constant
 from paxos_ray.durable.unstored.numeric_settings import current_settings
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.system import real_time
 
 _MISSING: Final[Any] = object()
 

@@ -5,8 +5,8 @@ from itertools import count
 from math import inf
 from typing import Any
 
-from paxos_ray import real_time
 from paxos_ray.local.server import Done
+from paxos_ray.system import real_time
 from paxos_ray.wire.messages import READ, WRITE
 
 _MAX_DURATIONS = 50_000  # more than one second's worth of writes

@@ -9,13 +9,13 @@ from contextlib import ExitStack, closing
 from itertools import count
 from typing import Any, NamedTuple
 
-from paxos_ray import real_time
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.core.government import Government
 from paxos_ray.local.server import Done, outcome_of, settle
 from paxos_ray.machines import Replica
 from paxos_ray.machines.errors import Malformed
 from paxos_ray.procession.wakeup import Wakeup
+from paxos_ray.system import real_time
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import VERSION, seal
 from paxos_ray.wire.errors import Overloaded, StorageError

@@ -34,12 +34,12 @@ from paxos_ray.embedding.reloaders import is_reloader
 from paxos_ray.embedding.remote_sessions import RemoteSessions
 from paxos_ray.embedding.remote_watch import RemoteWatch
 from paxos_ray.embedding.server import EmbeddedServer
-from paxos_ray.fork_safety import ForkStep, on_fork
 from paxos_ray.lines.paced import PacedLine
 from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.local.server import Done, outcome_of
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.retry import Deadline, spawn
+from paxos_ray.system.fork_safety import ForkStep, on_fork
 from paxos_ray.wire import calls
 from paxos_ray.wire.calls import Call, Receiver, Routes
 from paxos_ray.wire.codec import unseal

@@ -22,7 +22,6 @@ from paxos_ray.embedding.ownership import DefaultDeadline
 from paxos_ray.embedding.program import stop_with_program
 from paxos_ray.embedding.running import RunningIsland
 from paxos_ray.embedding.slow_start import shown_if_slow
-from paxos_ray.fork_safety import module_lock
 from paxos_ray.handles.island_objects import check_quota_bytes
 from paxos_ray.island.archives.access import archive_of, parse_restore_options, parse_retention
 from paxos_ray.island.island import Island, embedded_islands
@@ -38,7 +37,8 @@ from paxos_ray.storage.backups.encryption import (
 )
 from paxos_ray.storage.locations import source_of
 from paxos_ray.storage.paths import PathName, is_same
-from paxos_ray.system_files import raise_file_limit
+from paxos_ray.system.files import raise_file_limit
+from paxos_ray.system.fork_safety import module_lock
 from paxos_ray.wire.errors import InvalidArgument, NameTaken, StorageError, TimersPending
 from paxos_ray.wire.settings import SESSION_LEAST_MS, SESSION_MS, Limits, Settings
 from paxos_ray.wire.signing import Credentials, credentials_of

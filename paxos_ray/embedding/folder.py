@@ -27,7 +27,7 @@ from paxos_ray.storage.inventory import (
     plan_restart,
 )
 from paxos_ray.storage.owner import OWNER, without_owner
-from paxos_ray.system_files import sync_to_disk
+from paxos_ray.system.files import sync_to_disk
 from paxos_ray.wire.errors import MissingFiles, NotStored, SharedDisk, StorageError
 
 _DOCKER_DESKTOP_MOUNT = "fakeowner"  # the filesystem type of a host folder in a container

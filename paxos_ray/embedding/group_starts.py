@@ -15,11 +15,11 @@ from enum import Enum, auto
 from traceback import walk_stack
 from typing import Final
 
-from paxos_ray import real_time
 from paxos_ray.durable.code.group_variables import describe_missing
 from paxos_ray.embedding.reloaders import is_reloader
 from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.machines.values.reprs import escaped
+from paxos_ray.system import real_time
 from paxos_ray.wire.events import start_alarm_name
 
 log = logging.getLogger("paxos_ray")

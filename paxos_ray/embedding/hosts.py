@@ -8,7 +8,6 @@ from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple, override
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.steps import is_in_step
@@ -26,7 +25,8 @@ from paxos_ray.embedding.step_threads import StepThreads
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.context import current_context
-from paxos_ray.process_changes import Hold
+from paxos_ray.system import real_time
+from paxos_ray.system.process_changes import Hold
 
 if TYPE_CHECKING:
     from paxos_ray.durable.code.program_code import ProgramCode

@@ -2,7 +2,6 @@
 
 import time
 
-from paxos_ray import real_time
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.coordinator.maintenance.group_events import GroupEvents
 from paxos_ray.coordinator.maintenance.health_events import HealthEvents
@@ -16,6 +15,7 @@ from paxos_ray.coordinator.maintenance.samples import QueueMeter, SampleHistory,
 from paxos_ray.embedding.call_meter import CallMeter
 from paxos_ray.embedding.event_history import EventHistory
 from paxos_ray.machines.actors.schema.answers import Summary
+from paxos_ray.system import real_time
 from paxos_ray.wire.events import IslandEvent, sentence
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.reports import IslandReport, Sample

@@ -20,7 +20,7 @@ from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.lines import local
 from paxos_ray.lines.handshake import KEY_BYTES
 from paxos_ray.lines.line import Line
-from paxos_ray.system_files import peer_user
+from paxos_ray.system.files import peer_user
 
 _FOLDER_PREFIX = "paxos-ray-owner-"
 _SOCKET_NAME = "socket"

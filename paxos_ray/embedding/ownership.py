@@ -28,7 +28,7 @@ from paxos_ray.retry import Deadline
 from paxos_ray.storage.directory import LOCK
 from paxos_ray.storage.locations import make_directory
 from paxos_ray.storage.owner import LEAVING_TIMEOUT_S, OWNER
-from paxos_ray.system_files import lock_from
+from paxos_ray.system.files import lock_from
 from paxos_ray.wire.errors import StorageError
 
 log = logging.getLogger("paxos_ray")

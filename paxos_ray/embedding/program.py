@@ -8,17 +8,16 @@ import weakref
 from contextlib import suppress
 from importlib import import_module
 
-from paxos_ray import real_time
 from paxos_ray.client import program_end, program_waits
 from paxos_ray.client.child_exit import program_threads
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.runtime import program_stop
 from paxos_ray.embedding import archive_exit, shutdown, signals
 from paxos_ray.embedding.running import RunningIsland, live_islands
-from paxos_ray.fork_safety import ForkStep, on_fork
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.database import keep_inherited, keep_open_at_exit
-from paxos_ray.system import is_interactive
+from paxos_ray.system import is_interactive, real_time
+from paxos_ray.system.fork_safety import ForkStep, on_fork
 
 EXIT_TIMEOUT_S = 2.0
 """How long islands may delay exit, not counting grace periods and the failure log."""

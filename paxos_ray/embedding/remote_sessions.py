@@ -15,7 +15,7 @@ from paxos_ray.embedding.ownership import Ownership
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.machines import encode_close
 from paxos_ray.storage.owner import OWNER
-from paxos_ray.system_files import sync_to_disk
+from paxos_ray.system.files import sync_to_disk
 from paxos_ray.wire import calls
 
 CLIENTS = f"{OWNER}.clients"

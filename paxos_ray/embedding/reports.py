@@ -13,7 +13,6 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from paxos_ray import real_time
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import Hosts
@@ -24,6 +23,7 @@ from paxos_ray.local.server import settle
 from paxos_ray.machines import encode_raise
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.system import real_time
 from paxos_ray.wire import messages
 from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.events import IslandEvent, Rows, event_now, from_rows, start_alarm_name, to_rows

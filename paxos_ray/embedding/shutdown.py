@@ -9,7 +9,6 @@ from functools import cache
 from math import inf
 from typing import TYPE_CHECKING, Any
 
-from paxos_ray import real_time
 from paxos_ray.client import program_waits
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
@@ -21,6 +20,7 @@ from paxos_ray.embedding import signals
 from paxos_ray.embedding.web_requests import has_open_request
 from paxos_ray.local.server import outcome_of, settle
 from paxos_ray.retry import Deadline
+from paxos_ray.system import real_time
 
 if TYPE_CHECKING:
     from paxos_ray.durable.calling.pending_calls import PendingCalls

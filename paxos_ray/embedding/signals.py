@@ -19,8 +19,8 @@ from traceback import walk_stack
 from types import FrameType
 from typing import Any, NamedTuple
 
-from paxos_ray.fork_safety import ForkStep, on_fork
 from paxos_ray.retry import Deadline
+from paxos_ray.system.fork_safety import ForkStep, on_fork
 
 _SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 _LOGGING_TIMEOUT_S = 1.0

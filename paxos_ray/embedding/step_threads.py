@@ -11,7 +11,6 @@ from contextlib import suppress
 from typing import Any, override
 from weakref import WeakKeyDictionary
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.core.position import Position
@@ -22,6 +21,7 @@ from paxos_ray.embedding.opening import NODE
 from paxos_ray.local.processes import LocalProcesses, LocalStepProcess
 from paxos_ray.machines import encode_close
 from paxos_ray.retry import Deadline
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")

@@ -13,8 +13,8 @@ from paxos_ray.gateway.folder_upstream import FolderUpstream
 from paxos_ray.gateway.server import DRAIN_TIMEOUT_S, Gateway
 from paxos_ray.gateway.upstream import Upstream
 from paxos_ray.island.names import check_name, directory_of
-from paxos_ray.system_files import raise_file_limit
-from paxos_ray.system_resources import reuse_large_buffers
+from paxos_ray.system.files import raise_file_limit
+from paxos_ray.system.resources import reuse_large_buffers
 from paxos_ray.wire.signing import Credentials, credentials_of
 
 _POLL_INTERVAL_S = 0.1  # a signal that another thread receives does not end a wait

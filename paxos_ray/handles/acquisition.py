@@ -4,7 +4,6 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Any, ClassVar, Literal, NamedTuple, Self
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.lending import lent_variables
 from paxos_ray.client.outages import timed_out
@@ -33,6 +32,7 @@ from paxos_ray.machines.errors import MachineError, NotHeld
 from paxos_ray.machines.replica.registry import RETIRED
 from paxos_ray.machines.standard.offers import PASSED
 from paxos_ray.machines.values.checks import Duration, flag, in_milliseconds
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import (
     EventsGone,
     InvalidArgument,

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from paxos_ray.client.client import Client
-from paxos_ray.fork_safety import module_lock
 from paxos_ray.handles.acquisition import Request, RequestSpec, RequestStatus
 from paxos_ray.handles.holding import Holding
 from paxos_ray.handles.loss_watch import OnLost
@@ -19,6 +18,7 @@ from paxos_ray.machines.errors import NotHeld, format_error
 from paxos_ray.machines.values.checks import Duration, milliseconds
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Backoff
+from paxos_ray.system.fork_safety import module_lock
 
 log = logging.getLogger("paxos_ray")
 

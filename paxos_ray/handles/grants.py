@@ -13,7 +13,6 @@ from functools import lru_cache
 from math import inf
 from typing import Any, Final, NamedTuple
 
-from paxos_ray import real_time
 from paxos_ray.client import program_end
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
@@ -25,6 +24,7 @@ from paxos_ray.machines.operations import Operation, qualified, without_key
 from paxos_ray.machines.standard.base import imported_kinds
 from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.standard.roles import Action
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import OutcomeUnknown
 
 log = logging.getLogger("paxos_ray")

@@ -15,7 +15,6 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple, Self, Unpack
 
-from paxos_ray import real_time
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.encodable import check_sizes
@@ -50,6 +49,7 @@ from paxos_ray.machines.pickling.result_size import result_size
 from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.values.checks import Duration, milliseconds, seconds
 from paxos_ray.machines.values.sizes import MAX_NAME_LENGTH
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import InvalidArgument, IslandError, Overloaded, PaxosError
 
 if TYPE_CHECKING:

@@ -13,7 +13,6 @@ from contextlib import closing, suppress
 from contextvars import Context
 from typing import Any, Final
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.flow_control import weigh
@@ -30,6 +29,7 @@ from paxos_ray.machines.standard.leases import CANCELLED, GONE, GRANTED, WAITING
 from paxos_ray.machines.standard.rate_limiter import RateLimiter
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Deadline, spawn
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import (
     EventsGone,
     IslandShutDown,

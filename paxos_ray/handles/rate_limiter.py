@@ -4,7 +4,6 @@ from inspect import getattr_static
 from math import inf
 from typing import Any, NamedTuple
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.outages import timed_out
 from paxos_ray.handles import acquisition
@@ -23,6 +22,7 @@ from paxos_ray.machines.standard.rate_limiter import RateLimiter as Machine
 from paxos_ray.machines.standard.rate_receipts import Receipt
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.retry import Deadline
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import OutcomeUnknown, TimedOut, UpgradeNeeded
 
 

@@ -17,9 +17,9 @@ import ray
 
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.machines.errors import InvalidClass, UnknownObject
-from paxos_ray.process_changes import Hold
-from paxos_ray.system_files import raise_file_limit
-from paxos_ray.system_resources import resident_bytes
+from paxos_ray.system.files import raise_file_limit
+from paxos_ray.system.process_changes import Hold
+from paxos_ray.system.resources import resident_bytes
 from paxos_ray.transport.rpc import serve_async, signed_methods
 from paxos_ray.wire.environments import without_values
 from paxos_ray.wire.errors import IslandShutDown

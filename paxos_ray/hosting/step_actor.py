@@ -20,13 +20,14 @@ from ray.exceptions import (
 )
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from paxos_ray import system, system_files
+from paxos_ray import system
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.tracing import untraced
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.hosting.stranded_steps import StartWatch, StrandedSteps
-from paxos_ray.process_changes import Hold
 from paxos_ray.retry import Deadline
+from paxos_ray.system.files import keep_sockets_from_forks
+from paxos_ray.system.process_changes import Hold
 from paxos_ray.transport import placement_groups, ray_shutdown
 from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.ray_calls import call_ray, find_named, names
@@ -91,7 +92,7 @@ class DetachedStep:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)  # Ray's handler would raise in the step
         use_default_loop_policy()  # uvloop would swallow the errors of signal handlers
         _watch_descendants(credentials, job.name)
-        system_files.keep_sockets_from_forks()  # such as the workers of a data loader
+        keep_sockets_from_forks()  # such as the workers of a data loader
         Hold()  # never released, even if the step uses a test island
         show_attributes()
         place = own_process()

@@ -20,11 +20,11 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.tracing import untraced
-from paxos_ray.fork_safety import module_lock
 from paxos_ray.lines.tls import uses_tls
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
+from paxos_ray.system.fork_safety import module_lock
 from paxos_ray.transport.ray_calls import as_remote
 from paxos_ray.wire.errors import IslandError, TimedOut, error_line
 from paxos_ray.wire.urls import redact_text, redact_url

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import cast
 
 from paxos_ray.lines.frames import frame_head
-from paxos_ray.system_files import keep_alive
+from paxos_ray.system.files import keep_alive
 
 RECEIVE_BYTES = 1 << 16
 """The maximum number of bytes per read on asyncio's built-in event loop."""

@@ -8,7 +8,7 @@ them by name on every platform. Lines fall back to TCP on systems without abstra
 import socket
 from hashlib import blake2b
 
-from paxos_ray.system_files import abstract_address
+from paxos_ray.system.files import abstract_address
 
 
 def connected(key: bytes) -> socket.socket | None:

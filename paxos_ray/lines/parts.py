@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final, NamedTuple, override
 
-from paxos_ray import real_time
 from paxos_ray.lines.frames import PART, RECEIPT, Frame, FrameReader
+from paxos_ray.system import real_time
 
 MAX_WHOLE_BYTES: Final = 64 << 10
 """The largest body that is sent in one frame."""

@@ -16,8 +16,8 @@ from paxos_ray.lines.frames import ANSWER, FAILED, HELLO, NOTHING, FrameReader, 
 from paxos_ray.lines.handshake import CONFIRM_BYTES, HELLO_BYTES, Handshake, new_key
 from paxos_ray.lines.local import listening
 from paxos_ray.lines.tls import server_context
-from paxos_ray.system_files import raise_file_limit
-from paxos_ray.system_resources import reuse_large_buffers
+from paxos_ray.system.files import raise_file_limit
+from paxos_ray.system.resources import reuse_large_buffers
 from paxos_ray.wire.codec import VERSION, set_reply_version
 from paxos_ray.wire.reports import LineAddress
 

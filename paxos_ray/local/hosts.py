@@ -8,7 +8,6 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
@@ -20,8 +19,9 @@ from paxos_ray.local.server import Done, IslandServer
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.errors import InvalidClass, format_error
-from paxos_ray.process_changes import Hold
 from paxos_ray.retry import Backoff, spawn
+from paxos_ray.system import real_time
+from paxos_ray.system.process_changes import Hold
 from paxos_ray.wire import calls
 from paxos_ray.wire.errors import IslandShutDown, PaxosError
 from paxos_ray.wire.requests import REQUEST, PlainRequest, parse_request

@@ -12,8 +12,8 @@ from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.interfaces import NoAnswer, RemoteCall, ValueStores
-from paxos_ray.process_changes import Hold
 from paxos_ray.retry import spawn
+from paxos_ray.system.process_changes import Hold
 from paxos_ray.wire import calls
 from paxos_ray.wire.calls import Method
 from paxos_ray.wire.requests import Handlers, parse_request

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, NamedTuple, override
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandId
 from paxos_ray.client.outages import Outage, has_given_up, outages
@@ -27,6 +26,7 @@ from paxos_ray.remote_clients.island_proxy import IslandProxy
 from paxos_ray.remote_clients.remote_client import RemoteClient
 from paxos_ray.remote_clients.worker_silence import UNRESPONSIVE_S, unresponsive_message
 from paxos_ray.retry import Deadline, spawn
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import IslandReplaced, NoQuorum, ProcessForked
 from paxos_ray.wire.signing import Credentials
 

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from paxos_ray import real_time
 from paxos_ray.client.event_loop import set_outcome
 from paxos_ray.client.interfaces import ConnectionLost
 from paxos_ray.embedding.command_calls import GROUP_STAGE, Stage
 from paxos_ray.lines.line import Line
 from paxos_ray.retry import spawn
+from paxos_ray.system import real_time
 
 SILENCE_S: Final = 2.5
 """How long a starting owner can be silent before its group counts as unchanged."""

@@ -14,7 +14,6 @@ from paxos_ray.client import child_exit, program_end
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandClient, IslandId, gateway_checks, home, home_client
 from paxos_ray.embedding.green_threads import reject_gevent
-from paxos_ray.fork_safety import ForkStep, module_lock, on_fork
 from paxos_ray.island.island import embedded_islands
 from paxos_ray.local.stand_ins import DEFAULT_NAME, stand_in_for, test_islands
 from paxos_ray.machines.classes.running_method import outside_workflow, refuse_nested_call
@@ -23,6 +22,7 @@ from paxos_ray.remote_clients.attached_proxy import AttachedProxy, Target, outag
 from paxos_ray.remote_clients.folder_proxy import FolderProxy
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.paths import is_same
+from paxos_ray.system.fork_safety import ForkStep, module_lock, on_fork
 from paxos_ray.wire.addresses import is_gateway
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.signing import Credentials

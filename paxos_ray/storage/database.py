@@ -14,8 +14,8 @@ from weakref import WeakKeyDictionary
 import apsw
 import apsw.sqlite_extra
 
-from paxos_ray.fork_safety import module_lock, temporary_change
-from paxos_ray.system_resources import never_free
+from paxos_ray.system.fork_safety import module_lock, temporary_change
+from paxos_ray.system.resources import never_free
 from paxos_ray.wire.errors import StorageError
 
 SUMMING_VFS: Final = "cksmvfs"

@@ -19,7 +19,7 @@ from paxos_ray.storage.inventory import RESTORE_MARK, describe_file
 from paxos_ray.storage.large_values import CITIZEN_GLOB, folders_in
 from paxos_ray.storage.locations import make_directory, write_bytes
 from paxos_ray.storage.owner import owner_problem
-from paxos_ray.system_files import sync_to_disk
+from paxos_ray.system.files import sync_to_disk
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.signing import recovery_count, root_of
 

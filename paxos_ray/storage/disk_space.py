@@ -6,7 +6,7 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from paxos_ray.system_files import sync_open_file
+from paxos_ray.system.files import sync_open_file
 
 RESERVE_BYTES = 128 << 20
 """The free space below which a disk counts as full.

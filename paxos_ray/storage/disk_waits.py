@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from paxos_ray.system_resources import thread_clock
+from paxos_ray.system.resources import thread_clock
 
 waiting: dict[int, int] = {}
 """The bytes being written by each thread using the disk, keyed by `thread_clock`."""

@@ -14,7 +14,7 @@ from types import NoneType
 from typing import get_args
 from zlib import crc32
 
-from paxos_ray.system_files import sync_to_disk
+from paxos_ray.system.files import sync_to_disk
 from paxos_ray.wire.events import MAX_EVENTS, IslandEvent, Severity, completed
 
 log = logging.getLogger("paxos_ray")

@@ -26,7 +26,7 @@ from paxos_ray.storage.page_source import PAGE_BYTES
 from paxos_ray.storage.page_sums import RESERVE_OFFSET
 from paxos_ray.storage.wal import frames_in
 from paxos_ray.system import PROC
-from paxos_ray.system_files import sync_to_disk
+from paxos_ray.system.files import sync_to_disk
 
 FORMAT: Final = 1
 """The format version of the `-sums` file."""

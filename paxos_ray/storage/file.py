@@ -48,7 +48,7 @@ from paxos_ray.storage.tables import (
 )
 from paxos_ray.storage.vacuum import vacuum
 from paxos_ray.storage.wal import SPARE, WalGuard, rewrite_wal
-from paxos_ray.system_files import sync_to_disk
+from paxos_ray.system.files import sync_to_disk
 from paxos_ray.wire.codec import VERSION, seal, unseal
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.settings import Settings, TargetSize

@@ -3,7 +3,7 @@
 import os
 from pathlib import Path
 
-from paxos_ray.system_files import mounts
+from paxos_ray.system.files import mounts
 
 MEMORY = ("tmpfs", "ramfs")
 """Filesystem types whose contents are lost on reboot."""

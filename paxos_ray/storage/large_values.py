@@ -20,7 +20,7 @@ from pathlib import Path
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.locations import make_directory
-from paxos_ray.system_files import start_writeback, sync_to_disk
+from paxos_ray.system.files import start_writeback, sync_to_disk
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import PIECE_BYTES, Content, digest_of
 

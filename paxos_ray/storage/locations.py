@@ -19,7 +19,7 @@ from urllib.parse import quote
 
 from paxos_ray.storage.paths import check_lasting, is_url
 from paxos_ray.storage.paths import url_of as url_of
-from paxos_ray.system_files import sync_to_disk
+from paxos_ray.system.files import sync_to_disk
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.urls import redact_url
 

@@ -17,7 +17,7 @@ import apsw
 from paxos_ray.storage.database import connect, value_of
 from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.wal import SPARE, pages_in
-from paxos_ray.system_files import sync_to_disk
+from paxos_ray.system.files import sync_to_disk
 from paxos_ray.wire.errors import StorageError
 
 log = logging.getLogger("paxos_ray")

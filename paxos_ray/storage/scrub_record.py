@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.storage.file import as_storage_error
-from paxos_ray.system_files import sync_to_disk
+from paxos_ray.system.files import sync_to_disk
 
 FORMAT: Final = 1
 

@@ -28,10 +28,10 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from paxos_ray.machines.pickling import by_value
 from paxos_ray.machines.pickling.annotated_values import reduce_annotated
 from paxos_ray.machines.pickling.annotations import signature_of
-from paxos_ray.process_changes import replace
 from paxos_ray.retry import Deadline
 from paxos_ray.system import command_line
-from paxos_ray.system_resources import usable_cores
+from paxos_ray.system.process_changes import replace
+from paxos_ray.system.resources import usable_cores
 from paxos_ray.wire.ray_versions import unsupported_ray, uses_private_ray
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.signing import root_of

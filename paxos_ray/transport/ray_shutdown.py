@@ -23,8 +23,8 @@ import ray
 import paxos_ray.client.event_loop  # noqa: F401 - its exit handler must run after the one here
 from paxos_ray.client import blocking, program_end
 from paxos_ray.client.program_end import end_daemon_thread
-from paxos_ray.fork_safety import ForkStep, on_fork
 from paxos_ray.retry import Deadline
+from paxos_ray.system.fork_safety import ForkStep, on_fork
 from paxos_ray.transport import ray_client
 from paxos_ray.transport.ray_internals import wrap_shutdown
 from paxos_ray.wire.errors import ProcessForked, RayNotInitialised

@@ -9,9 +9,9 @@ from typing import Any, cast
 from paxos_ray.client import child_exit
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandId
-from paxos_ray.fork_safety import ForkStep, module_lock, on_fork
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.retry import Deadline
+from paxos_ray.system.fork_safety import ForkStep, module_lock, on_fork
 from paxos_ray.transport import ray_shutdown, task_waits
 from paxos_ray.transport.link import RayLink
 from paxos_ray.transport.lookup import coordinator_of, identified

@@ -28,10 +28,10 @@ from pathlib import Path
 
 import ray
 
-from paxos_ray import real_time
 from paxos_ray.client import blocking
 from paxos_ray.retry import Deadline
-from paxos_ray.system_files import lock_from
+from paxos_ray.system import real_time
+from paxos_ray.system.files import lock_from
 from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.ray_internals import (

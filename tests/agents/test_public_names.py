@@ -16,7 +16,7 @@ INHERITED = {
     *dir(WrapperModel),
 }
 
-MODULE_LOCKS = {"paxos_ray.fork_safety.module_lock", "_building", "_lock"}
+MODULE_LOCKS = {"paxos_ray.system.fork_safety.module_lock", "_building", "_lock"}
 """All module-level locks come from `module_lock`, which takes the names of their variables."""
 
 

@@ -8,7 +8,7 @@ from paxos_ray.citizen import pace
 from paxos_ray.citizen.pace import SLOW_DISK_BYTES_PER_S, DiskWatch
 from paxos_ray.storage import disk_waits
 from paxos_ray.storage.disk_waits import on_disk
-from paxos_ray.system_resources import thread_clock, thread_time_s
+from paxos_ray.system.resources import thread_clock, thread_time_s
 
 
 @pytest.mark.parametrize(

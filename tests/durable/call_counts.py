@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import paxos_ray
 from paxos_ray.durable.runtime.activations import Activations
-from paxos_ray.frames import profiling
+from paxos_ray.system.frames import profiling
 from tests.durable.lockstep import Lockstep
 
 PACKAGE = f"{Path(paxos_ray.__file__).parent}/"
@@ -109,7 +109,7 @@ def _name_of(code: CodeType) -> str | None:
     file = code.co_filename.removeprefix(PACKAGE)
     if file == code.co_filename or file.startswith(("testing/", "local/")):
         return None
-    if (file, code.co_name) == ("frames.py", "profiling"):  # it was entered before the count began
+    if (file, code.co_name) == ("system/frames.py", "profiling"):  # entered before the count began
         return None
     return f"{file}:{code.co_qualname}"
 

@@ -17,7 +17,6 @@ from contextvars import Context
 from functools import partial
 from typing import Any
 
-from paxos_ray import real_time
 from paxos_ray.client import event_loop
 from paxos_ray.durable.data.protocol import Done
 from paxos_ray.durable.runtime import workers
@@ -29,6 +28,7 @@ from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.replica.event_buffer import FoundEvents
 from paxos_ray.procession.wakeup import Wakeup
 from paxos_ray.retry import spawn
+from paxos_ray.system import real_time
 from paxos_ray.testing import LocalIsland
 from paxos_ray.testing.local.hosts import WatchedHosts
 from paxos_ray.testing.local.plan import Plan

@@ -190,7 +190,7 @@ def descendants(folder: Path) -> list[int]:
 def watcher_of(pid: int) -> int:
     """Ray's workers may have the package in another place than this process."""
     lines = system.command_lines().items()
-    (watcher,) = [each for each, line in lines if f"/paxos_ray/system.py {pid} " in line]
+    (watcher,) = [each for each, line in lines if f"/system/__init__.py {pid} " in line]
     return watcher
 
 

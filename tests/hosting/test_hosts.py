@@ -14,7 +14,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import HostCrashed, InvalidArgument, InvalidClass, Island, UnknownObject
-from paxos_ray.system_resources import resident_bytes
+from paxos_ray.system.resources import resident_bytes
 from paxos_ray.transport.ray_calls import named, names
 from paxos_ray.wire.settings import HOST
 from tests.support.soon import PAUSE_S, SOON_S, await_status, is_whole, until

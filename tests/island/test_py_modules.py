@@ -34,7 +34,7 @@ def test_storage_archive_backup_locks_and_large_objects_work(tmp_path: Path) -> 
     package = tmp_path / "code" / "paxos_ray"
     shutil.copytree(Path(paxos_ray.__file__).parent, package)
     shutil.copy(SUPPORT / "without_linux.py", package)
-    with open(package / "system.py", "a") as system:
+    with open(package / "system/__init__.py", "a") as system:
         system.write("from paxos_ray.without_linux import hide_linux\n")
         system.write("hide_linux(sys.modules[__name__])\n")
     program = shutil.copy(SUPPORT / "shipped_program.py", tmp_path)

@@ -7,9 +7,9 @@ from contextlib import contextmanager
 import pytest
 
 import paxos_ray
-from paxos_ray import real_time
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.machines import encode_close
+from paxos_ray.system import real_time
 from tests.remote_clients.orders import Order
 from tests.support.soon import SOON_S
 

@@ -15,7 +15,6 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import real_time
 from paxos_ray.citizen import actor, endpoints, requests
 from paxos_ray.citizen.background import Background
 from paxos_ray.citizen.clock import TimeoutClock
@@ -27,6 +26,7 @@ from paxos_ray.coordinator.maintenance import metrics
 from paxos_ray.lines import local
 from paxos_ray.lines.server import LineServer, ServedLine
 from paxos_ray.serving import applied_log
+from paxos_ray.system import real_time
 from paxos_ray.transport import failover, link, probes, ray_calls, ray_internals, worker_process
 from tests.virtual.cluster import Cluster, Handle, ProcessExit
 from tests.virtual.loop import ProcessLoop, current

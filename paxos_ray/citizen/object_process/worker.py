@@ -28,8 +28,8 @@ from paxos_ray.machines.context import Reading
 from paxos_ray.machines.errors import format_error
 from paxos_ray.machines.replies import Reply, Status
 from paxos_ray.system import adopt_orphans
-from paxos_ray.system_files import wait_readable
-from paxos_ray.system_resources import use_huge_pages
+from paxos_ray.system.files import wait_readable
+from paxos_ray.system.resources import use_huge_pages
 
 SLOW_QUERY_S = 0.02
 """If a query takes longer than this, the next call to the same method runs in a fork."""

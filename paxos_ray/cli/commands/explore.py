@@ -12,7 +12,7 @@ from paxos_ray.cli.options import Json, number
 from paxos_ray.cli.output.render import Progress, ProgressLog, fields_json, print_json
 from paxos_ray.simulation import Bounds, Exploration
 from paxos_ray.simulation import explore as search
-from paxos_ray.system_resources import peak_memory_bytes
+from paxos_ray.system.resources import peak_memory_bytes
 
 
 def explore(

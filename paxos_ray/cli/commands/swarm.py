@@ -32,7 +32,7 @@ from paxos_ray.simulation import (
     run_schedules,
     shrink,
 )
-from paxos_ray.system_resources import usable_cores
+from paxos_ray.system.resources import usable_cores
 
 _SCENARIOS = Path("swarm-failures")
 _NO_CITIZENS = "this workload has no citizens to {}. Use --trace to see a schedule"

@@ -10,10 +10,10 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
-from paxos_ray import real_time
 from paxos_ray.client.live_iterator import Notifier
 from paxos_ray.core.position import Position
 from paxos_ray.procession import EMPTY, END, Absent
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import InvalidArgument, IslandShutDown
 
 RETRY_DELAY_S = 0.02

@@ -18,7 +18,6 @@ import uuid
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Protocol
 
-from paxos_ray import real_time
 from paxos_ray.client.citizen_directory import CitizenDirectory, result_of
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.interfaces import Link, ProcessEnded
@@ -29,6 +28,7 @@ from paxos_ray.core.patience import Patience
 from paxos_ray.core.position import Position
 from paxos_ray.machines.replica.event_buffer import ABSENT, AVAILABLE, GONE, FoundEvents
 from paxos_ray.retry import Backoff, spawn
+from paxos_ray.system import real_time
 from paxos_ray.wire import calls
 from paxos_ray.wire.calls import Call
 from paxos_ray.wire.codec import seal, unseal

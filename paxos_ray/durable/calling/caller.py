@@ -16,7 +16,6 @@ from functools import partial
 from math import inf
 from typing import Any
 
-from paxos_ray import real_time
 from paxos_ray.client import program_waits
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
@@ -59,6 +58,7 @@ from paxos_ray.machines.pickling.applications import Application
 from paxos_ray.machines.pickling.by_value import Catalogue
 from paxos_ray.machines.pickling.unpickling import loads
 from paxos_ray.retry import Deadline, spawn
+from paxos_ray.system import real_time
 from paxos_ray.wire import calls
 from paxos_ray.wire.errors import NoQuorum, PaxosError
 

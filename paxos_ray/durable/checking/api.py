@@ -24,7 +24,7 @@ from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
 from paxos_ray.machines.actors.schema.run_rows import ENDED, FAILED, STATES, RunState
 from paxos_ray.machines.values.checks import Duration, flag, seconds
-from paxos_ray.process_changes import Hold
+from paxos_ray.system.process_changes import Hold
 from paxos_ray.wire.errors import InvalidArgument
 
 REPLAY_TIMEOUT_S: Final = 60.0

@@ -31,8 +31,8 @@ from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.machines.actors.schema.run_rows import FAILED, NOTE
 from paxos_ray.machines.values.reprs import escaped
-from paxos_ray.process_changes import Hold
 from paxos_ray.retry import Deadline
+from paxos_ray.system.process_changes import Hold
 
 log = logging.getLogger("paxos_ray")
 

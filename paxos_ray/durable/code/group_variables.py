@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 
-from paxos_ray.fork_safety import module_lock
+from paxos_ray.system.fork_safety import module_lock
 from paxos_ray.wire.errors import InvalidArgument
 
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 from uuid import UUID
 from weakref import WeakValueDictionary
 
-from paxos_ray.fork_safety import module_lock
+from paxos_ray.system.fork_safety import module_lock
 from paxos_ray.wire.ray_versions import uses_private_ray
 
 _CLOUDPICKLE: Final = "ray.cloudpickle.cloudpickle"  # this package must not import Ray

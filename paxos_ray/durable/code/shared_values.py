@@ -20,7 +20,6 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from paxos_ray.durable.code.class_survey import Survey, methods_in
-from paxos_ray.fork_safety import module_lock
 from paxos_ray.machines.classes.constant_finder import (
     MAX_COST,
     Constant,
@@ -35,6 +34,7 @@ from paxos_ray.machines.pickling.bytecode import assignments, global_names
 from paxos_ray.machines.pickling.function_text import syntax_of
 from paxos_ray.machines.pickling.migration_identity import short_name
 from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
+from paxos_ray.system.fork_safety import module_lock
 
 REMEDY: Final = (
     "all actors of a host share it, and it is not stored. Set it in __init__, as an attribute of "

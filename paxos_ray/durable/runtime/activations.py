@@ -69,7 +69,6 @@ from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Execut
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.run import noting_runs
-from paxos_ray.fork_safety import ForkStep, on_fork
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER, digest_in, stored_keys
 from paxos_ray.machines.actors.schema.failure_messages import PINNED_MARK
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -84,6 +83,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.errors import InvalidClass, NestedCall, TooLarge, TurnCancelled
 from paxos_ray.machines.level import Feature
+from paxos_ray.system.fork_safety import ForkStep, on_fork
 
 MAX_CONTINUATIONS: Final = 100
 """How many times a pending cancellation can carry over `continue_as_new`.

@@ -15,7 +15,6 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Final
 
-from paxos_ray import real_time
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.host.turns.turn_kinds import TurnKind
@@ -23,6 +22,7 @@ from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.host.turns.turns import Turns
 from paxos_ray.durable.runtime import program_stop
 from paxos_ray.durable.runtime.program_stop import ProgramStop, describe
+from paxos_ray.system import real_time
 
 CALL_HOLD_S: Final = 5.0
 """The limit on the total time an actor's failed calls are held, since clients are waiting."""

@@ -11,7 +11,6 @@ from contextlib import contextmanager, suppress
 from math import inf
 from typing import Final
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.calling.port import ask_island
@@ -23,6 +22,7 @@ from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.run_rows import PAUSED, RunKey
 from paxos_ray.retry import Backoff
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import PaxosError
 
 FIRST_DELAY_S: Final = 1.0

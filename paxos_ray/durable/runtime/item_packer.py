@@ -14,7 +14,6 @@ from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Any, Final
 
-from paxos_ray import real_time
 from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
 from paxos_ray.client.large_values import CallDeadline, prolong
@@ -31,6 +30,7 @@ from paxos_ray.machines.actors.schema.pack_rows import NONCE_BYTES, Survivors
 from paxos_ray.machines.errors import IslandFull, TurnCancelled
 from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import OutcomeUnknown, PaxosError, StorageError, TimedOut
 from paxos_ray.wire.large_values import Content, JoinedValue
 from paxos_ray.wire.requests import ArchiveValue

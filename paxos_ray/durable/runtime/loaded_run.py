@@ -7,7 +7,6 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
-from paxos_ray import real_time
 from paxos_ray.client import tracing
 from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.code.import_guard import ImportGuard, import_guard
@@ -27,6 +26,7 @@ from paxos_ray.durable.workflows.replay.function_check import FunctionCheck
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.system import real_time
 
 RUN_BYTES: Final = 12_000
 """The memory used by a waiting run, excluding its journal and large values."""

@@ -16,11 +16,11 @@ from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
-from paxos_ray import real_time
 from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.values.reprs import escaped_lines
+from paxos_ray.system import real_time
 
 if TYPE_CHECKING:
     from paxos_ray.client.client import Client

@@ -12,7 +12,6 @@ from functools import partial
 from math import inf
 from typing import Any, Final, NamedTuple
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, set_outcome, shared_loop
 from paxos_ray.client.flow_control import in_event_loop
@@ -72,6 +71,7 @@ from paxos_ray.machines.errors import NoContext, TurnCancelled
 from paxos_ray.machines.pickling.applications import turn_imports
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import spawn
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import EventsGone, PaxosError
 
 TICK_S: Final = 0.05

@@ -19,7 +19,6 @@ from itertools import chain
 from math import inf
 from typing import Any, Final
 
-from paxos_ray import real_time
 from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
@@ -32,6 +31,7 @@ from paxos_ray.durable.runtime.program_stop import NOTICE_DELAY_S, ProgramStop, 
 from paxos_ray.durable.workflows.journal import CANCEL, ERROR, NEXT_ATTEMPT, TIMER, Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.system import real_time
 
 _METHODS: Final = TurnKind.CALL, TurnKind.MESSAGE
 _MESSAGES: Final = TurnKind.MESSAGE, TurnKind.START_BY_MESSAGE

@@ -22,8 +22,8 @@ from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
-from paxos_ray import real_time
 from paxos_ray.durable.runtime.ray_parent import outlasting_ray
+from paxos_ray.system import real_time
 
 WAITING_S: Final = 0.001
 """How long a blocked method may delay other turns before another thread becomes the lead."""

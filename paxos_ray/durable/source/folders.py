@@ -17,8 +17,8 @@ from pathlib import Path
 from stat import S_ISREG
 from typing import Final
 
-from paxos_ray import system_files
 from paxos_ray.durable.source.pieces import MAX_BYTES, SourceFiles
+from paxos_ray.system.files import lock_private_folder
 from paxos_ray.wire.errors import StorageError
 
 FOLDER_PREFIX: Final = "paxos-ray-source-"
@@ -71,7 +71,7 @@ def _stays_inside(name: str) -> bool:
 def _reuse(paths: list[Path], digest: str) -> Folder | None:
     for path in paths:
         with suppress(OSError):
-            lock = system_files.lock_private_folder(path, is_shared=True)
+            lock = lock_private_folder(path, is_shared=True)
             folder = Folder(path, lock)
             if _has_files(path, digest):
                 return folder
@@ -102,7 +102,7 @@ def _write(files: SourceFiles, parent: Path, prefix: str) -> Folder:
     while folder is None:
         path = Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
         with suppress(BlockingIOError, FileNotFoundError):  # another process mistook it for unused
-            folder = Folder(path, system_files.lock_private_folder(path, is_shared=True))
+            folder = Folder(path, lock_private_folder(path, is_shared=True))
     for name, content in files.contents.items():
         file = folder.path / name
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -119,7 +119,7 @@ def _release(path: Path, lock: int, owner: int) -> None:
 
 def _remove_if_unused(path: Path) -> None:
     with suppress(OSError):
-        lock = system_files.lock_private_folder(path, is_shared=False)
+        lock = lock_private_folder(path, is_shared=False)
         try:
             shutil.rmtree(path, ignore_errors=True)
         finally:

@@ -11,7 +11,7 @@ from urllib.parse import unquote, urlsplit
 
 from paxos_ray.durable.source.folders import FOLDER_PREFIX
 from paxos_ray.machines.pickling.applications import VERSION_PACKAGE, member_of
-from paxos_ray.process_changes import replace
+from paxos_ray.system.process_changes import replace
 
 _CONNECTORS: Final = (
     ("django.dispatch", "Signal", "connect"),

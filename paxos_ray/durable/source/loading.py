@@ -21,7 +21,6 @@ from paxos_ray.durable.source.modules import MainVersion, PrefixedVersion, Unpac
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.program_files import ProgramFiles, files_of
 from paxos_ray.durable.source.transfer import download
-from paxos_ray.fork_safety import module_lock
 from paxos_ray.machines.errors import InvalidClass, UnknownObject, format_error
 from paxos_ray.machines.pickling.applications import (
     Application,
@@ -29,6 +28,7 @@ from paxos_ray.machines.pickling.applications import (
     with_ordinary_names,
     without_inputs,
 )
+from paxos_ray.system.fork_safety import module_lock
 from paxos_ray.wire.errors import StorageError
 
 _MAX_TRACEBACK_LENGTH: Final = 6_000

@@ -37,7 +37,6 @@ from paxos_ray.durable.source.startup.sitecustomize import (
     PackageFinder,
     distributions_in,
 )
-from paxos_ray.fork_safety import module_lock
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.pickling.applications import (
     VERSION_DIGITS,
@@ -46,7 +45,8 @@ from paxos_ray.machines.pickling.applications import (
     current_application,
     with_ordinary_names,
 )
-from paxos_ray.process_changes import Hold, replace
+from paxos_ray.system.fork_safety import module_lock
+from paxos_ray.system.process_changes import Hold, replace
 
 _beside: WeakValueDictionary[str, PrefixedVersion] = WeakValueDictionary()  # keyed by package
 _lock = module_lock(globals(), "_lock", threading.Lock)

@@ -41,7 +41,6 @@ from paxos_ray.durable.workflows.journal import (
     Entry,
 )
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.fork_safety import module_lock
 from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.rows import plain_row
@@ -56,6 +55,7 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.checks import Duration, seconds
 from paxos_ray.released_names import keep_names
+from paxos_ray.system.fork_safety import module_lock
 from paxos_ray.wire.errors import ProcessForked
 
 _CHECK_INTERVAL_S: Final = 0.05

@@ -23,7 +23,7 @@ from paxos_ray.durable.workflows.futures import Future, RunTask, TaskSet, _Gathe
 from paxos_ray.durable.workflows.journal import VERSION, Version
 from paxos_ray.durable.workflows.task_threads import adopt_tasks, this_thread
 from paxos_ray.machines.classes.running_method import not_a_step, workflow_threads
-from paxos_ray.process_changes import replace
+from paxos_ray.system.process_changes import replace
 
 MAX_CALLBACKS: Final = 5_000_000
 """A method that needs this many callbacks for one entry is assumed to be polling.

@@ -19,7 +19,6 @@ from contextvars import ContextVar
 from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope, is_same_island
 from paxos_ray.client.live_iterator import limit_of
@@ -45,6 +44,7 @@ from paxos_ray.machines.actors.schema.keys import ActorKey, encode_key
 from paxos_ray.machines.actors.schema.run_rows import OutputPage
 from paxos_ray.machines.pickling.changed_classes import unpack_result
 from paxos_ray.machines.values.checks import Duration, integer
+from paxos_ray.system import real_time
 
 if TYPE_CHECKING:
     from paxos_ray.durable.workflows.client.asking import Asking

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.client.interfaces import ArgumentFailed
@@ -72,6 +71,7 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.machines.values.sizes import memory_of
 from paxos_ray.retry import Deadline
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import InvalidArgument, ProcessForked, TimedOut
 
 _START_BYTES: Final = 2_048  # weight of a pending start, excluding arguments and attributes

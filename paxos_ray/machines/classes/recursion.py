@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 
-from paxos_ray.fork_safety import module_lock
+from paxos_ray.system.fork_safety import module_lock
 
 _EXTRA_FRAMES = 200
 """How many frames a new stack gets beyond its caller's limit.

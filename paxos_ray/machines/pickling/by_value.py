@@ -30,7 +30,6 @@ from weakref import WeakKeyDictionary
 
 import cloudpickle
 
-from paxos_ray.fork_safety import module_lock, temporary_change
 from paxos_ray.machines.pickling import by_name
 from paxos_ray.machines.pickling.annotated_values import reduce_annotated
 from paxos_ray.machines.pickling.applications import (
@@ -66,6 +65,7 @@ from paxos_ray.machines.pickling.user_modules import (
     worker_scripts,
 )
 from paxos_ray.released_names import keep_names
+from paxos_ray.system.fork_safety import module_lock, temporary_change
 
 Classes = tuple[tuple[str, str, bytes], ...]
 """A `(module, name, pickle)` tuple for each class."""

@@ -16,7 +16,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
-from paxos_ray.fork_safety import ForkStep, on_fork
+from paxos_ray.system.fork_safety import ForkStep, on_fork
 from paxos_ray.wire.errors import StorageError
 
 _LISTING_RETRIES = 20

@@ -17,9 +17,9 @@ from types import FrameType
 from typing import Any, Final
 
 from paxos_ray.durable.runtime.diagnostics.effect_watch import effect_of, module_of, place_of
-from paxos_ray.frames import profiling
 from paxos_ray.machines.classes.running_method import workflow_threads
 from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.system.frames import profiling
 
 _CLOCKS: Final = ("time", "monotonic", "perf_counter", "process_time", "clock_gettime")
 _NOW_BY_DEFAULT: Final = {"localtime": 0, "gmtime": 0, "ctime": 0, "asctime": 0, "strftime": 1}

@@ -6,7 +6,6 @@ from functools import partial
 from math import ceil, inf
 from typing import override
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.protocol import ActorName
@@ -20,7 +19,8 @@ from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.local.hosts import disconnect
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
-from paxos_ray.process_changes import Hold
+from paxos_ray.system import real_time
+from paxos_ray.system.process_changes import Hold
 from paxos_ray.testing.local.plan import Plan
 from paxos_ray.testing.local.replays import LocalActivations
 

@@ -12,7 +12,7 @@ SETTING = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 
 PROGRAM = """
 from pathlib import Path
-from paxos_ray.system_resources import use_huge_pages
+from paxos_ray.system.resources import use_huge_pages
 
 def large_kib():
     lines = Path("/proc/self/smaps_rollup").read_text().splitlines()

@@ -11,10 +11,11 @@ from unittest import mock
 
 import pytest
 
-from paxos_ray import StorageError, system_files
+from paxos_ray import StorageError
 from paxos_ray.durable.source import folders
 from paxos_ray.durable.source.folders import unpacked
 from paxos_ray.durable.source.pieces import SourceFiles
+from paxos_ray.system.files import lock_private_folder
 
 FILES = SourceFiles({"shop/a.py": b"a = 1", "shop/run.sh": b"#!/bin/sh\n"})
 OTHER = SourceFiles({"b.py": b""})
@@ -129,15 +130,13 @@ def test_a_folder_is_only_read_up_to_the_limit(tmp_path, monkeypatch, spare, is_
 def test_a_folder_that_cannot_be_removed_is_not_left_locked(tmp_path):
     with mock.patch.object(shutil, "rmtree"):
         path = unpack(tmp_path).path
-    os.close(system_files.lock_private_folder(path, is_shared=False))
+    os.close(lock_private_folder(path, is_shared=False))
 
 
 @pytest.mark.parametrize("error", [BlockingIOError, FileNotFoundError])
 def test_a_new_folder_that_another_process_sweeps_is_made_again(tmp_path, monkeypatch, error):
-    lock = mock.Mock(
-        wraps=system_files.lock_private_folder, side_effect=chain([error], repeat(mock.DEFAULT))
-    )
-    monkeypatch.setattr(system_files, "lock_private_folder", lock)
+    lock = mock.Mock(wraps=lock_private_folder, side_effect=chain([error], repeat(mock.DEFAULT)))
+    monkeypatch.setattr("paxos_ray.durable.source.folders.lock_private_folder", lock)
     assert contents_of(unpack(tmp_path)) == FILES.contents
 
 

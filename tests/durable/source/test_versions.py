@@ -26,7 +26,7 @@ from paxos_ray.durable.source.startup.sitecustomize import (
     PackageFinder,
 )
 from paxos_ray.machines.pickling.applications import Application
-from paxos_ray.process_changes import Hold
+from paxos_ray.system.process_changes import Hold
 from tests.durable.source.versions import beside, running, stored
 
 CALL = "def call(function, *args): return function(*args)\n"

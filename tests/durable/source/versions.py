@@ -17,7 +17,7 @@ from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.startup.sitecustomize import PackageFinder
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.pickling.applications import Application
-from paxos_ray.process_changes import Hold
+from paxos_ray.system.process_changes import Hold
 
 
 def stored(texts: dict[str, str], *shared: str) -> tuple[SourceRecord, Folder]:

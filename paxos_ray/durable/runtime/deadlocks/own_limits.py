@@ -5,7 +5,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.durable import activity
 from paxos_ray.durable.calling.port import ask_island
@@ -14,6 +13,7 @@ from paxos_ray.durable.runtime.detached.process_waits import targets_of
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.system import real_time
 
 INTERVAL_S: Final = 10.0
 """The delay between rounds."""

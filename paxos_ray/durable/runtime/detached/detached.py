@@ -20,7 +20,6 @@ from contextvars import Context
 from functools import partial
 from typing import Any, NamedTuple, NoReturn
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.tracing import continue_trace
@@ -60,6 +59,7 @@ from paxos_ray.machines.errors import InvalidArguments, NoContext, format_error
 from paxos_ray.machines.pickling.applications import turn_imports
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.retry import spawn, within
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import PaxosError
 
 

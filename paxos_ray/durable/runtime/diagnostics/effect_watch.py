@@ -13,10 +13,10 @@ from types import FrameType
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.workflows.loop import RunLoop
-from paxos_ray.frames import profiling
 from paxos_ray.machines.classes.running_method import in_workflow
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.system.frames import profiling
 
 _WATCHED_RUNS: Final = 5  # per workflow and host
 _WATCHED_EVENTS: Final = 300_000  # total calls and returns across the watched runs

@@ -17,9 +17,9 @@ from paxos_ray.durable.runtime.observability.monitor import line_in
 from paxos_ray.durable.runtime.state.storing import Instance
 from paxos_ray.durable.runtime.steps.step_loop import new_step_loop
 from paxos_ray.durable.unstored.numeric_settings import GradientMode, gradient_mode
-from paxos_ray.fork_safety import module_lock
-from paxos_ray.frames import frames_of
 from paxos_ray.machines.classes.running_method import shared_loop_threads
+from paxos_ray.system.fork_safety import module_lock
+from paxos_ray.system.frames import frames_of
 
 BLOCKED_S: Final = 10.0
 """How long a turn runs before it checks whether the loop is blocked.

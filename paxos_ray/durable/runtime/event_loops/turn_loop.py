@@ -11,8 +11,8 @@ import warnings
 from collections.abc import Callable
 from typing import Any
 
-from paxos_ray import real_time
 from paxos_ray.durable.unstored.numeric_settings import call_in_own_mode
+from paxos_ray.system import real_time
 
 _Loop: Any = asyncio.SelectorEventLoop
 

@@ -17,7 +17,7 @@ from paxos_ray.durable.workflows.diagnostics.log_sources import REPLAY_SUFFIX, m
 from paxos_ray.durable.workflows.diagnostics.marked_lines import with_mark
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.values.reprs import escaped, escaped_lines
-from paxos_ray.process_changes import replace
+from paxos_ray.system.process_changes import replace
 
 # ruff: noqa: SLF001 - reads internal attributes of contexts
 

@@ -11,9 +11,9 @@ from paxos_ray.durable import activity
 from paxos_ray.durable.activity import LISTED_TURNS, HostActivity, MethodStats, RunningTurn
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.frames import frames_of
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.system.frames import frames_of
 
 if TYPE_CHECKING:  # a detached step's process imports this module but needs no host
     from paxos_ray.durable.host.host import Host

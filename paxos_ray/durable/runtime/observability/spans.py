@@ -12,8 +12,8 @@ from typing import Any, Final, NamedTuple
 from weakref import WeakSet
 
 from paxos_ray.client import tracing
-from paxos_ray.fork_safety import ForkStep, module_lock, on_fork
 from paxos_ray.machines.actors.schema.run_rows import CANCELLED
+from paxos_ray.system.fork_safety import ForkStep, module_lock, on_fork
 
 MAX_WAITING_EXPORTS: Final = 10_000
 """How many commits' spans can be queued for a slow exporter before new ones are dropped."""

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from contextlib import suppress
 
-from paxos_ray import real_time
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, timeout_suspended
@@ -16,6 +15,7 @@ from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.replay.replay import Replay
 from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.errors import InvalidArguments, MigrationFailed, UnknownObject
+from paxos_ray.system import real_time
 
 
 class CheckedReplay:

@@ -7,7 +7,6 @@ from math import inf
 from typing import Final, cast
 from weakref import WeakValueDictionary
 
-from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.durable.calling.large_values import with_patience
 from paxos_ray.durable.calling.port import call_store
@@ -21,6 +20,7 @@ from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.machines.pickling.applications import turn_imports
+from paxos_ray.system import real_time
 
 KEPT_VERSIONS: Final = 16
 """How many versions stay loaded even if no run in memory uses them."""

@@ -15,7 +15,6 @@ Otherwise, a run that was being moved keeps its code, and any other run pauses.
 from collections.abc import Callable
 from contextlib import suppress
 
-from paxos_ray import real_time
 from paxos_ray.durable.data.protocol import NO_RESULT
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.failures import not_a_workflow, paused, with_misfit
@@ -38,6 +37,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunVersion,
 )
 from paxos_ray.machines.pickling.applications import turn_imports
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import PaxosError
 
 

@@ -16,7 +16,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Protocol
 
-from paxos_ray import real_time
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext, ActorGroup
 from paxos_ray.durable.data.buffer_index import BUFFERS, split_index
@@ -47,6 +46,7 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
 )
 from paxos_ray.machines.pickling.http_credentials import format_redacted
+from paxos_ray.system import real_time
 
 _MIGRATION_WARNING: Final = (
     "produces different results for the same state. A query could not store the result, as "

@@ -12,7 +12,6 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from paxos_ray import real_time
 from paxos_ray.durable.host.steps.step_threads import MAX_STEP_THREADS
 from paxos_ray.durable.runtime.django_connections import LoopThreads
 from paxos_ray.durable.runtime.event_loops.loops import discard
@@ -21,6 +20,7 @@ from paxos_ray.durable.runtime.ray_parent import outlasting_ray
 from paxos_ray.durable.runtime.steps.awaited_references import report_cancelled_waits
 from paxos_ray.durable.workflow_contexts.handled_errors import call_for_handler
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.system import real_time
 
 _THREADS_STUCK_S: Final = 10.0
 

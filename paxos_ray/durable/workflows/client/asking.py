@@ -12,7 +12,6 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
-from paxos_ray import real_time
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.client.live_iterator import ANSWER_S, limit_of
@@ -57,6 +56,7 @@ from paxos_ray.machines.replies import RAISED
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.machines.values.scalar_types import ATOMS
 from paxos_ray.machines.values.sizes import within_name_limit
+from paxos_ray.system import real_time
 from paxos_ray.wire.errors import Overloaded, TimedOut
 from paxos_ray.wire.large_values import Content
 

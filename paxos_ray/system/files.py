@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from paxos_ray import system
-from paxos_ray.fork_safety import ForkStep, on_fork
+from paxos_ray.system.fork_safety import ForkStep, on_fork
 
 _FILE_LIMITS = (65_536, 10_240)  # Ray's limit for a driver, and the maximum on older macOS
 _PEER = struct.Struct("iII")  # process, user and group IDs

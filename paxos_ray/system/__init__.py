@@ -1,8 +1,8 @@
 """Identifies the operating system, and inspects, marks and kills its processes.
 
-Only this module, `system_files` and `system_resources` use Linux-only features, and all their
-functions also work without them, for example on macOS. Importing this module on Windows raises
-`ImportError`.
+This package is the lowest layer, and holds everything that concerns the process as a whole. Only
+this module, `files` and `resources` use Linux-only features, and all their functions also work
+without them, for example on macOS. Importing the package on Windows raises `ImportError`.
 
 Every client imports these modules, so large modules are imported lazily. This one imports nothing
 from the package, because `start_watcher` also runs it as a standalone program. `process_identity`

@@ -10,10 +10,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from paxos_ray import InvalidArgument, process_changes, testing
+from paxos_ray import InvalidArgument, testing
 from paxos_ray.durable.runtime import service
 from paxos_ray.durable.source import loading
-from paxos_ray.process_changes import Hold, replace
+from paxos_ray.system import process_changes
+from paxos_ray.system.process_changes import Hold, replace
 from tests.durable import outside
 from tests.durable.runs import reaches
 from tests.durable.source.projects import project  # noqa: F401 - a fixture

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.soon import SOON_S
 
-PACKAGE = Path(__file__).parents[1] / "paxos_ray"
+PACKAGE = Path(__file__).parents[2] / "paxos_ray"
 LOCK_TYPES = {"Lock", "RLock", "Condition", "Semaphore", "BoundedSemaphore", "Event", "Barrier"}
 
 HEAD = f"""
@@ -53,7 +53,7 @@ def paused_in(work):
 ALL_MODULES = """
 import importlib, pkgutil, paxos_ray
 from contextlib import suppress
-from paxos_ray import fork_safety
+from paxos_ray.system import fork_safety
 
 modules = []
 for found in pkgutil.walk_packages(paxos_ray.__path__, "paxos_ray."):
@@ -125,7 +125,7 @@ def test_a_child_can_take_each_lock_that_another_thread_holds() -> None:
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
 def test_a_thread_can_fork_while_it_holds_a_lock(kind: str) -> None:
     run(f"""
-        from paxos_ray.fork_safety import module_lock
+        from paxos_ray.system.fork_safety import module_lock
 
         lock = module_lock(globals(), "lock", threading.{kind})
         with lock:
@@ -169,7 +169,7 @@ def test_the_globals_and_classes_of_the_package_hold_no_other_locks() -> None:
 
 def test_a_child_undoes_only_the_changes_of_other_threads_latest_first() -> None:
     run("""
-        from paxos_ray.fork_safety import temporary_change
+        from paxos_ray.system.fork_safety import temporary_change
 
         undone = []
 
@@ -239,7 +239,7 @@ def test_the_order_of_hooks_does_not_depend_on_their_registration() -> None:
     output = run("""
         import random
         from functools import partial
-        from paxos_ray.fork_safety import ForkStep, on_fork
+        from paxos_ray.system.fork_safety import ForkStep, on_fork
 
         calls = {"before": [], "in_parent": [], "in_child": []}
         for step in random.Random(1).sample(list(ForkStep), len(ForkStep)):
@@ -257,7 +257,7 @@ def test_the_order_of_hooks_does_not_depend_on_their_registration() -> None:
 
 def test_a_failed_hook_is_reported_and_later_steps_still_run() -> None:
     output = run("""
-        from paxos_ray.fork_safety import ForkStep, on_fork
+        from paxos_ray.system.fork_safety import ForkStep, on_fork
 
         sys.unraisablehook = lambda failure: print(failure.exc_type.__name__, flush=True)
         on_fork(ForkStep.OUTPUT, in_child=lambda: 1 / 0)
@@ -270,7 +270,7 @@ def test_a_failed_hook_is_reported_and_later_steps_still_run() -> None:
 def test_a_hook_can_wait_for_a_thread_that_logs() -> None:
     """The `logging` module holds its lock across a fork, and the clients' loop may need it."""
     run("""
-        from paxos_ray.fork_safety import ForkStep, on_fork
+        from paxos_ray.system.fork_safety import ForkStep, on_fork
         import logging
 
         def wait_for_thread():
@@ -343,7 +343,7 @@ def test_only_one_module_registers_hooks_and_creates_global_locks() -> None:
         for path in PACKAGE.rglob("*.py")
         if (sentences := violations(path.read_text()))
     }
-    assert found == {"fork_safety.py": ["use on_fork"]}
+    assert found == {"system/fork_safety.py": ["use on_fork"]}
 
 
 @pytest.mark.parametrize(

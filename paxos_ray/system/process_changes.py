@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from paxos_ray.fork_safety import module_lock
+from paxos_ray.system.fork_safety import module_lock
 
 _ABSENT: Final = object()
 

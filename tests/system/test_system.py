@@ -13,13 +13,15 @@ from pathlib import Path
 
 import pytest
 
-from paxos_ray import system, system_files, system_resources
+from paxos_ray import system
 from paxos_ray.storage.file import CitizenFile, FileOwner
 from paxos_ray.storage.filesystems import filesystem_of
+from paxos_ray.system import files as system_files
+from paxos_ray.system import resources as system_resources
 from tests.support.soon import until
 from tests.support.without_linux import hide_linux
 
-PACKAGE = Path(__file__).parents[1] / "paxos_ray"
+PACKAGE = Path(__file__).parents[2] / "paxos_ray"
 
 NOT_PORTABLE = re.compile(
     r"""["'](/proc|/sys/|/dev/shm|\\0\w)|\bimport (ctypes|resource)\b|\bselect\.(select|epoll)\b"""
@@ -60,7 +62,7 @@ def test_no_other_module_depends_on_linux() -> None:
         for path in PACKAGE.rglob("*.py")
         if (match := NOT_PORTABLE.search(path.read_text()))
     }
-    assert found.keys() == {"system.py", "system_files.py", "system_resources.py"}, found
+    assert found.keys() == {"system/__init__.py", "system/files.py", "system/resources.py"}, found
 
 
 @pytest.mark.parametrize(
@@ -186,7 +188,7 @@ def test_what_only_linux_can_do_is_left_out() -> None:
 def test_large_buffers_are_reused_without_page_faults() -> None:
     program = """
 import resource
-from paxos_ray.system_resources import reuse_large_buffers
+from paxos_ray.system.resources import reuse_large_buffers
 
 reuse_large_buffers()
 for _ in range(5):
