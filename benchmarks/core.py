@@ -15,7 +15,7 @@ from rich.console import Console
 from benchmarks import linearizability
 from benchmarks.pure_island import PureIsland
 from benchmarks.report import Report
-from paxos_ray.simulation import run_schedule
+from tests.simulator.seeds import run_schedule
 
 BATCH = 2_000
 BODY = b"increment"

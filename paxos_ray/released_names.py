@@ -126,8 +126,6 @@ machines.standard           machines.standard.base              Standard
 machines.travel             machines.pickling.by_value          add_former_names resolve
 machines.travel             machines.pickling.by_value          start_sharing
 simulation.diagram          recording.diagram                   Diagram
-simulation.exhaustive.crew  simulation.exhaustive.search        CrewError
-simulation.exhaustive.state simulation.exhaustive.bounds        Bounds
 simulation.guarantees       simulation.histories.read_guarantees Broken
 simulation.histories        simulation.histories.history        HistoryRecorder InvalidHistory
 simulation.histories        simulation.histories.history        Operation
@@ -136,10 +134,8 @@ simulation.records          recording.files                     Damaged NotAReco
 simulation.records          recording.files                     RecordError RecordExists RecordFile
 simulation.records          recording.files                     Torn Unrecordable
 simulation.replay           recording.replay                    Difference Replayed
-simulation.schedule         simulation.schedules.schedule       Summary
 simulation.unknown          simulation.histories.indeterminate_calls TooManyOrders
 simulation.windows          simulation.histories.counterexample Window
-simulation.workloads        simulation.seeds                    Workload
 island.archive              island.archives.access              archived _try_on_node
 storage.archive             storage.archives.layout             ArchivedSpan
 storage.backup              storage.backups.backup_file         Backup
@@ -156,7 +152,6 @@ _PACKAGES = (
     "machines.replica",
     "machines.standard",
     "simulation.histories",
-    "simulation.workloads",
 )
 """Released modules whose names now belong to packages. These use `finder` themselves."""
 

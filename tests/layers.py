@@ -1,8 +1,8 @@
 """The order of the package's layers, which the code and the documentation must follow."""
 
-# A layer may import itself and the layers before it. For example, the simulator uses objects with
-# sessions, real and simulated citizens write the same records, and chaos uses the simulator's
-# checkers. "" is `paxos_ray/__init__.py`: it collects the public names, which the commands use.
+# A layer may import itself and the layers before it. For example, citizens write records, and chaos
+# checks histories.
+# "" is `paxos_ray/__init__.py`: it collects the public names, which the commands use.
 LAYERS = (
     *("lazy", "system"),
     *("released_names", "procession", "core", "machines"),

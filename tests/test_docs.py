@@ -120,7 +120,8 @@ def test_the_folders_of_the_tests_mirror_the_package_or_are_listed_exceptions() 
     folders |= {path.parent.relative_to(tests) for path in tests.glob("*/*.py")}
     sentence = PAGES["CONTRIBUTING.md"].partition("or serve other tests:")[2].partition(".")[0]
     assert folders - packages == set(map(Path, quoted(sentence)))
-    assert {package for package in packages if len(package.parts) == 1} <= folders
+    tested = {Path(folder.parts[0]) for folder in folders if folder.parts}
+    assert {package for package in packages if len(package.parts) == 1} <= tested
 
 
 def test_the_architecture_names_functions_in_their_files() -> None:

@@ -58,6 +58,6 @@ def test_ray_still_looks_for_that_file() -> None:
 
 def test_the_gate_runs_demos_and_examples_with_that_home() -> None:
     lines = (ROOT / ".ci" / "run").read_text().splitlines()
-    starting = [line for line in lines if re.search(r'paxos-ray"? (?!swarm)|examples/', line)]
+    starting = [line for line in lines if re.search(r'paxos-ray"? |examples/', line)]
     assert starting
     assert [line for line in starting if " -m tests " not in line] == []

@@ -47,7 +47,7 @@ PUBLIC |= {"paxos_ray.remote_clients.stored_folder"}
 PUBLIC |= {"paxos_ray.gateway.running", "paxos_ray.gateway.certificate", "paxos_ray.wire.addresses"}
 # A command waits only briefly for its gateway.
 PUBLIC |= {"paxos_ray.remote_clients.island"}
-# Options read paths as the API does. Its public home would load the simulator.
+# Options read paths as the API does. Its public home would load the history checker.
 PUBLIC |= {"paxos_ray.storage.paths"}
 # Sizes are written as in alarms, and control characters as in logs.
 PUBLIC |= {"paxos_ray.machines.values.reprs"}
@@ -74,7 +74,6 @@ SUBPACKAGES = {
         "classes",
         "replica",
     ),
-    "simulation": ("histories", "world", "schedules", "workloads", "scenario", "exhaustive"),
     "coordinator": ("relaying", "membership", "maintenance"),
 }
 # The modules and subpackages of `durable`, from the lowest up. One may import those before it. The
@@ -97,6 +96,9 @@ DURABLE = (
 # The same for the store of durable actors.
 STORE = ("schema", "holdings", "tables", "turns", "limits", "runs", "methods", "store")
 STORE += ("calls", "starts")  # for its callers
+
+# The same for the simulator in `tests`.
+SIMULATOR = ("world", "schedules", "workloads", "scenario", "exhaustive", "commands")
 
 KNOWS_RAY = {"transport", "citizen", "hosting", "coordinator", "island", "embedding", "chaos"}
 KNOWS_RAY |= {"remote_clients", "gateway"}
@@ -162,6 +164,8 @@ def violations(source: str, module: str, is_package: bool = False) -> list[str]:
             wrong.append(f"{where}: {layer or PACKAGE} does not know Ray")
         elif pure and root in IMPURE - MAY_WAIT.get(module, set()):
             wrong.append(f"{where}: {pure} is pure")
+        elif root == "tests":
+            wrong.append(f"{where}: the tests are not installed")
         elif root == PACKAGE:
             other = layer_of(name)
             if other == layer:
@@ -272,6 +276,33 @@ def test_parts_import_only_lower_ones(
     assert upward_imports(ranks, imports) == []
 
 
+def test_the_simulator_is_layered_and_imports_only_layers_without_io() -> None:
+    sources = {}
+    for path in (ROOT / "tests" / "simulator").rglob("*.py"):
+        module, is_package = module_of(path)
+        if not module.startswith("tests.simulator.tests."):
+            sources[module] = path.read_text(), is_package
+    ranks = {
+        module: rank
+        for rank, package in enumerate(SIMULATOR)
+        for module in sources
+        if module.startswith(f"tests.simulator.{package}.")
+    }
+    assert set(ranks.values()) == set(range(len(SIMULATOR)))
+    imports = graph(sources)
+    assert upward_imports(ranks, imports) == []
+    assert find_cycle(imports) == []
+    forbidden = [
+        f"{module} imports {name}"
+        for module, (source, is_package) in sources.items()
+        if not module.startswith("tests.simulator.commands")
+        for _, name in imported(source, module, is_package)
+        if name.split(".")[0] == "ray"
+        or (name.split(".")[0] == PACKAGE and RANKS[layer_of(name)] > RANKS["simulation"])
+    ]
+    assert forbidden == []
+
+
 def test_the_operations_of_the_store_are_siblings(imports: dict[str, set[str]]) -> None:
     siblings = {module for module in imports if re.search(r"actors\.methods\.\w+_methods", module)}
     assert len(siblings) > 5
@@ -353,8 +384,9 @@ def test_every_layer_has_sources() -> None:
     ("source", "module", "says"),
     [
         ("import ray", "paxos_ray.core.log", "does not know Ray"),
+        ("from tests.simulator import seeds", "paxos_ray.chaos.run", "not installed"),
         ("import ray.util.state", "paxos_ray.machines.standard.counter", "does not know Ray"),
-        ("from ray import get", "paxos_ray.simulation.world.network", "does not know Ray"),
+        ("from ray import get", "paxos_ray.recording.replay", "does not know Ray"),
         ("import time", "paxos_ray.core.legislator", "pure"),
         ("from asyncio import Future", "paxos_ray.core.legislator", "pure"),
         ("import asyncio", "paxos_ray.procession.queue", "pure"),
@@ -370,7 +402,7 @@ def test_every_layer_has_sources() -> None:
         ("from ..citizen import citizen", "paxos_ray.core.log", "up"),
         ("from ... import cli", "paxos_ray.core.deep.log", "up"),
         ("from paxos_ray.simulation import run", "paxos_ray.machines.standard.counter", "up"),
-        ("from paxos_ray.citizen import citizen", "paxos_ray.simulation.world.network", "up"),
+        ("from paxos_ray.citizen import citizen", "paxos_ray.recording.replay", "up"),
         ("from paxos_ray.transport.link import RayLink", "paxos_ray.client.client", "up"),
         ("import ray", "paxos_ray.cli.demo.command", "does not know Ray"),
         ("import ray", "paxos_ray.client.client", "does not know Ray"),
@@ -384,8 +416,8 @@ def test_every_layer_has_sources() -> None:
         ),
         ("from paxos_ray.core.errors import PaxosError", "paxos_ray.cli.app", "public API"),
         (
-            "from paxos_ray.simulation.swarm import swarm",
-            "paxos_ray.cli.commands.swarm",
+            "from paxos_ray.simulation.histories.history import Model",
+            "paxos_ray.cli.commands.replay",
             "public API",
         ),
         ("import importlib\nimportlib.import_module('ray')", "paxos_ray.core.log", "Ray"),
@@ -409,8 +441,8 @@ def test_a_planted_import_is_found(source: str, module: str, says: str) -> None:
         ("import ray\nfrom paxos_ray.core import Legislator", "paxos_ray.citizen.citizen", False),
         ("from paxos_ray.island.launch import launch", "paxos_ray", True),
         ("from paxos_ray import Island, launch", "paxos_ray.cli.demo.command", False),
-        ("from paxos_ray.simulation import swarm", "paxos_ray.cli.commands.swarm", False),
-        ("import paxos_ray.machines.standard.counter", "paxos_ray.simulation.world.network", False),
+        ("from paxos_ray.simulation import replay", "paxos_ray.cli.commands.replay", False),
+        ("import paxos_ray.machines.standard.counter", "paxos_ray.recording.replay", False),
     ],
 )
 def test_allowed_imports(source: str, module: str, is_package: bool) -> None:

@@ -3,7 +3,7 @@
 from random import Random
 from typing import NamedTuple
 
-from paxos_ray.simulation.workloads.counter_calls import random_counter_write
+from paxos_ray.simulation.histories.history import random_counter_write
 
 EPOCH_S = 10.0
 """How often clients switch to new objects.

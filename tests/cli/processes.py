@@ -28,10 +28,12 @@ class EndedProcess(NamedTuple):
     children: list[int]
 
 
-def run_and_signal(number: signal.Signals, children: int, *arguments: str) -> EndedProcess:
-    """Run `paxos-ray` with `arguments`. Send it the signal `number` once it has `children` child
+def run_and_signal(
+    number: signal.Signals, children: int, *arguments: str, module: str = "paxos_ray.cli"
+) -> EndedProcess:
+    """Run `module` with `arguments`. Send it the signal `number` once it has `children` child
     processes."""
-    command = [sys.executable, "-m", "paxos_ray.cli", *arguments]
+    command = [sys.executable, "-m", module, *arguments]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as ran:
         listed = Path(f"/proc/{ran.pid}/task/{ran.pid}/children")
         until(lambda: len(listed.read_text().split()) == children)

@@ -27,8 +27,6 @@ from tests.shown import ROOT
 NOT_RUN = {
     "demo": "it starts a Ray of its own; tests/cli/commands/test_islands.py",
     "chaos": "it takes minutes; tests/cli/commands/test_chaos.py",
-    "explore": "it takes up to a minute; tests/cli/commands/test_explore.py",
-    r"swarm --seeds \d+\.\.": "it takes minutes; tests/cli/commands/test_swarm.py",
     "ui": "it serves a page until Ctrl-C; tests/cli/ui",
     "renew": "it replaces every citizen; tests/released/test_surface.py",
     "recover .*--storage": "it needs an island that has lost files",
@@ -44,7 +42,7 @@ NOT_RUN = {
 ADDED = {"log": "--count=1", "map watch": "--count=1", "storage erase": "--yes"}
 """Options in place of the user's Ctrl-C, or answer."""
 
-NEED_NO_ISLAND = ("archive", "verify", "replay", "swarm", "storage ls")
+NEED_NO_ISLAND = ("archive", "verify", "replay", "storage ls")
 NEED_A_SHUTDOWN = ("launch", "restore", "storage check", "storage erase")
 PLACES = ("s3://", "/backups/", "/data/")
 """Beginnings of URLs and paths, which become relative paths."""

@@ -36,8 +36,8 @@ ON_RAY += ["runs", "runs ls", "runs start", "runs show", "runs follow", "runs si
 ON_RAY += ["actors erase", "runs cancel", "runs retry", "runs delete"]
 ON_RAY += ["messages", "messages dead", "messages revive", "messages drop"]
 ON_RAY += ["storage", "storage ls", "storage check", "storage erase"]
-WITHOUT_RAY = ["archive", "verify", "replay", "swarm", "explore"]
-FAILING = {"verify", "demo", "deploy", "replay", "swarm", "explore", "chaos", "storage check"}
+WITHOUT_RAY = ["archive", "verify", "replay"]
+FAILING = {"verify", "demo", "deploy", "replay", "chaos", "storage check"}
 
 
 def codes(page: str) -> list[int]:
@@ -68,7 +68,7 @@ def test_each_page_lists_the_exit_codes_of_the_command(program: Any, command: st
     assert {0, 2, 6, 130, 141, 143} <= set(listed)
     assert (3 in listed) == (command in ON_RAY)
     assert (1 in listed) == (command in FAILING)
-    assert (5 in listed) == (command in ON_RAY or command == "explore")
+    assert (5 in listed) == (command in ON_RAY)
 
 
 def test_each_command_has_one_line_in_one_section(

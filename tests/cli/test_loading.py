@@ -40,7 +40,9 @@ def test_the_help_keeps_its_budget_of_modules() -> None:
 def test_a_command_of_a_group_imports_no_other_commands() -> None:
     imported = imported_by("runs", "ls", "--help")
     assert "paxos_ray.cli.commands.runs" in imported
-    others = {f"paxos_ray.cli.commands.{name}" for name in ("actors", "data", "run_check", "swarm")}
+    others = {
+        f"paxos_ray.cli.commands.{name}" for name in ("actors", "data", "run_check", "replay")
+    }
     assert not imported & {"paxos_ray.simulation", "ray", *others}
 
 

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import paxos_ray
+from tests.recording import stories
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -109,13 +110,18 @@ def test_the_authentication_mode_is_set_before_ray_is_imported(arguments: list[s
     assert (ran.stdout, ran.stderr) == ("token", "")
 
 
+@pytest.fixture
+def recorded(tmp_path: Path) -> Path:
+    stories.record(tmp_path, "found a")
+    return tmp_path
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("arguments", [["--help"], ["swarm", "--seeds", "1"], ["swarm", "--json"]])
-def test_output_that_nobody_reads(arguments: list[str]) -> None:
+@pytest.mark.parametrize("arguments", ["--help", "replay {}", "replay {} --json"])
+def test_output_that_nobody_reads(arguments: str, recorded: Path) -> None:
     read, write = os.pipe()
     os.close(read)
-    arguments = [*arguments, "--seeds", "1"] if arguments[-1] == "--json" else arguments
-    with start(*arguments, stdout=write, stderr=subprocess.PIPE) as ran:
+    with start(*arguments.format(recorded).split(), stdout=write, stderr=subprocess.PIPE) as ran:
         os.close(write)
         assert ran.communicate(timeout=120)[1] == ""
         assert ran.returncode == 141
@@ -128,10 +134,10 @@ def test_output_that_is_closed() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("arguments", ["--version", "--help", "swarm --seeds 1 --json"])
-def test_a_full_disk_is_reported(arguments: str) -> None:
+@pytest.mark.parametrize("arguments", ["--version", "--help", "replay {} --json"])
+def test_a_full_disk_is_reported(arguments: str, recorded: Path) -> None:
     with open("/dev/full", "w") as full:
-        with start(*arguments.split(), stdout=full, stderr=subprocess.PIPE) as ran:
+        with start(*arguments.format(recorded).split(), stdout=full, stderr=subprocess.PIPE) as ran:
             errors = ran.communicate(timeout=120)[1]
             assert "a file could not be written: [Errno 28] No space left on device" in errors
         assert ran.returncode == 6

@@ -9,13 +9,13 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
 from paxos_ray.core.government import Government
-from paxos_ray.simulation.scenario import RULE
-from paxos_ray.simulation.scenario.commands import Script
-from paxos_ray.simulation.scenario.scripted_world import PulseFlight
-from paxos_ray.simulation.schedules.fault_budget import known_governments, may_stop
-from paxos_ray.simulation.schedules.liveness import HEALING_PINGS, LivenessChecker
-from paxos_ray.simulation.world.citizen import SimulatedCitizen
-from paxos_ray.simulation.world.monitor import Violation
+from tests.simulator.scenario import RULE
+from tests.simulator.scenario.commands import Script
+from tests.simulator.scenario.scripted_world import PulseFlight
+from tests.simulator.schedules.fault_budget import known_governments, may_stop
+from tests.simulator.schedules.liveness import HEALING_PINGS, LivenessChecker
+from tests.simulator.world.citizen import SimulatedCitizen
+from tests.simulator.world.monitor import Violation
 
 PLACE = st.integers(0, 11)  # selects one of several, counted from the last
 ASIDE = st.sampled_from((0, 0, 1, 2, 4, 8, 3, 5, 6))  # bit mask of those to leave out

@@ -11,11 +11,11 @@ from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from paxos_ray.core.errors import InvalidGovernment
-from paxos_ray.simulation.scenario import ScenarioError, parse, perform
-from paxos_ray.simulation.world.monitor import Violation
 from tests.core.state_machine import IslandMachine
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.mutant import INVALID, bounded
+from tests.simulator.scenario import ScenarioError, parse, perform
+from tests.simulator.world.monitor import Violation
 
 pytestmark = pytest.mark.slow
 

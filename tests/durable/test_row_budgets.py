@@ -6,7 +6,7 @@ from paxos_ray import testing
 from paxos_ray.machines import Replica
 from paxos_ray.machines.stored import rows
 from paxos_ray.machines.stored.tables import StoredTables
-from paxos_ray.simulation.world.state_file import SimulatedStateFile
+from tests.simulator.world.state_file import SimulatedStateFile
 from tests.support.soon import SOON_S
 
 RUNS = 40

@@ -32,8 +32,8 @@ from paxos_ray import (
 from paxos_ray.handles import acquisition
 from paxos_ray.machines.errors import MachineError
 from paxos_ray.simulation import HistoryRecorder
-from paxos_ray.simulation.workloads.object_schedule import STATE_QUERIES
-from paxos_ray.simulation.workloads.random_calls import (
+from tests.simulator.workloads.object_schedule import STATE_QUERIES
+from tests.simulator.workloads.random_calls import (
     PARTIES,
     ClientKnowledge,
     random_query,

@@ -15,6 +15,7 @@ from paxos_ray.storage.inventory import NodeDirectory
 from paxos_ray.storage.locations import new_backup_url
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Settings
+from tests.recording import stories
 from tests.released.commands import ran
 from tests.support.soon import SOON_S
 
@@ -119,9 +120,9 @@ def test_files_that_disappear_with_a_container(
 
 
 def test_commands_read_paths_as_the_api_does(home: Path) -> None:
-    assert ran("swarm", "--seeds", 1, "--jobs", 1, "--record=~/records")[0] == 0
+    stories.record(home / "records", "found a")
     assert ran("replay", "~/records")[0] == ran("replay", (home / "records").as_uri())[0] == 0
-    assert ran("swarm", "--seeds", 1, "--record", "s3://bucket/records")[0] == 2
+    assert ran("replay", "s3://bucket/records")[0] == 2
     assert not os.listdir()
 
 

@@ -18,8 +18,10 @@ from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.actors.turns.callers import ActorCallers
 from paxos_ray.machines.actors.turns.hosts import ActorHosts
 from paxos_ray.machines.actors.turns.items import ActorItems
-from paxos_ray.simulation.workloads.actor_collections import ITEMS
-from paxos_ray.simulation.workloads.actor_ledger import (
+from tests.core.harness import plant
+from tests.mutants.mutant import PROGRESS, mutant
+from tests.simulator.workloads.actor_collections import ITEMS
+from tests.simulator.workloads.actor_ledger import (
     ANSWERS,
     MESSAGES,
     ONCE,
@@ -28,9 +30,7 @@ from paxos_ray.simulation.workloads.actor_ledger import (
     STATE,
     TIMERS,
 )
-from paxos_ray.simulation.workloads.actor_schedule import ActorSchedule
-from tests.core.harness import plant
-from tests.mutants.mutant import PROGRESS, mutant
+from tests.simulator.workloads.actor_schedule import ActorSchedule
 
 
 def actors(seed: int) -> str | None:

@@ -5,12 +5,12 @@ from typing import Any
 import pytest
 
 from paxos_ray.core.state import State
-from paxos_ray.simulation.schedules.disks import ScheduleWithDisks, WorldWithDisks
-from paxos_ray.simulation.world.random_world import RandomWorld
-from paxos_ray.storage.contents import FileContents
 from paxos_ray.storage.journal import Journal
 from tests.core.harness import plant
 from tests.mutants.mutant import FORK, PROGRESS, UNAPPLIED, mutant, with_late_activations
+from tests.simulator.schedules.disks import ScheduleWithDisks, WorldWithDisks
+from tests.simulator.world.file_contents import FileContents
+from tests.simulator.world.random_world import RandomWorld
 
 LOST = (*FORK, UNAPPLIED, PROGRESS, "minimum", "nothing twice", "one state", "no stale read")
 

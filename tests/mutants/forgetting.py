@@ -7,10 +7,10 @@ import pytest
 from paxos_ray.core.census import Census
 from paxos_ray.core.position import Position
 from paxos_ray.core.state import State
-from paxos_ray.simulation.world.random_world import RandomWorld
 from tests.core.harness import plant
 from tests.mutants.mutant import ATTACHED, FORK, IN_CORE, PROGRESS, UNAPPLIED, mutant
 from tests.scenarios.bugs import BUGS
+from tests.simulator.world.random_world import RandomWorld
 
 
 @mutant("minimum")

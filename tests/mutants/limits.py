@@ -13,12 +13,12 @@ from paxos_ray.machines.actors.limits.requests import StepRequests
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.store import ActorStore
-from paxos_ray.simulation.workloads.admission_ledger import BY_PRIORITY, IN_TURN, RUN_RATE, STOPPED
-from paxos_ray.simulation.workloads.admission_schedule import AdmissionSchedule
-from paxos_ray.simulation.workloads.limit_ledger import AT_ONCE, MAX_RUNS, RATE
-from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule
 from tests.core.harness import plant
 from tests.mutants.mutant import PROGRESS, mutant, with_late_activations, with_patient_callers
+from tests.simulator.workloads.admission_ledger import BY_PRIORITY, IN_TURN, RUN_RATE, STOPPED
+from tests.simulator.workloads.admission_schedule import AdmissionSchedule
+from tests.simulator.workloads.limit_ledger import AT_ONCE, MAX_RUNS, RATE
+from tests.simulator.workloads.limit_schedule import LimitSchedule
 
 
 def limits(seed: int) -> str | None:

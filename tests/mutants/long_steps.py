@@ -10,7 +10,10 @@ from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.replay.replay import Replay
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.runs.steps import ActorSteps
-from paxos_ray.simulation.workloads.step_ledger import (
+from tests.core.harness import plant
+from tests.mutants.mutant import PROGRESS, mutant, with_late_activations
+from tests.mutants.workflows import workflows
+from tests.simulator.workloads.step_ledger import (
     ALONE,
     CHECKPOINTS,
     CLAIMS,
@@ -18,10 +21,7 @@ from paxos_ray.simulation.workloads.step_ledger import (
     OUTCOMES,
     WATCHED,
 )
-from paxos_ray.simulation.workloads.workflow_ledger import LEFT, OUTPUT
-from tests.core.harness import plant
-from tests.mutants.mutant import PROGRESS, mutant, with_late_activations
-from tests.mutants.workflows import workflows
+from tests.simulator.workloads.workflow_ledger import LEFT, OUTPUT
 
 
 @mutant(CLAIMS, run=with_late_activations(workflows))

@@ -17,10 +17,10 @@ import pytest
 from paxos_ray.durable.calling import host_calls, pending_calls
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.machines.level import LEVEL, Feature
-from paxos_ray.simulation.schedules.plan import draw
-from paxos_ray.simulation.schedules.schedule import Schedule
-from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
-from paxos_ray.simulation.world.base import CitizenSettings
+from tests.simulator.schedules.plan import draw
+from tests.simulator.schedules.schedule import Schedule
+from tests.simulator.workloads.counter_schedule import CounterSchedule
+from tests.simulator.world.base import CitizenSettings
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 Run = Callable[..., str | None]

@@ -3,10 +3,10 @@
 import pytest
 
 from paxos_ray.core.legislator import Legislator
-from paxos_ray.simulation.world.network import Network
 from tests.core.harness import plant
 from tests.mutants.mutant import FORK, PROGRESS, VALUE_ERROR, mutant
 from tests.scenarios.bugs import BUGS
+from tests.simulator.world.network import Network
 
 
 @mutant(PROGRESS)

@@ -7,11 +7,11 @@ from paxos_ray.durable.host.turns.packing import Packer
 from paxos_ray.machines.actors.methods.commit_methods import CommitMethods
 from paxos_ray.machines.actors.turns.items import ActorItems
 from paxos_ray.machines.actors.turns.packs import ActorPacks
-from paxos_ray.simulation.workloads.actor_collections import ITEMS
-from paxos_ray.simulation.workloads.actor_ledger import STATE
-from paxos_ray.simulation.workloads.pack_schedule import PackSchedule
 from tests.core.harness import plant
 from tests.mutants.mutant import mutant
+from tests.simulator.workloads.actor_collections import ITEMS
+from tests.simulator.workloads.actor_ledger import STATE
+from tests.simulator.workloads.pack_schedule import PackSchedule
 
 
 def packs(seed: int) -> str | None:

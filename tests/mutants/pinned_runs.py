@@ -6,10 +6,10 @@ from paxos_ray.durable.host.runs.moving_runs import MovingRuns
 from paxos_ray.durable.runtime.replay.version_choice import VersionChoice
 from paxos_ray.machines.actors.runs.versions import RunVersions
 from paxos_ray.machines.actors.turns.hosts import ActorHosts
-from paxos_ray.simulation.workloads.pinned_schedule import PinnedSchedule
-from paxos_ray.simulation.workloads.workflow_ledger import HANDOVER, KEPT, OLD_STATE, PINNED
 from tests.core.harness import plant
 from tests.mutants.mutant import mutant, with_late_activations
+from tests.simulator.workloads.pinned_schedule import PinnedSchedule
+from tests.simulator.workloads.workflow_ledger import HANDOVER, KEPT, OLD_STATE, PINNED
 
 
 def pinned(seed: int) -> str | None:

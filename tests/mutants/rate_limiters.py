@@ -5,9 +5,9 @@ import pytest
 from paxos_ray.machines.standard.rate_limiter import RateLimiter
 from paxos_ray.machines.standard.rate_quota import Quota
 from paxos_ray.machines.standard.rate_receipts import Settled
-from paxos_ray.simulation.workloads.rate_schedule import BOUND, PAUSED, RateSchedule
 from tests.core.harness import plant
 from tests.mutants.mutant import mutant
+from tests.simulator.workloads.rate_schedule import BOUND, PAUSED, RateSchedule
 
 
 def rates(seed: int) -> str | None:

@@ -4,11 +4,11 @@ import pytest
 
 from paxos_ray.core.change_requests import Admission
 from paxos_ray.core.leader import Leader
-from paxos_ray.simulation.world.citizen import SimulatedCitizen
-from paxos_ray.simulation.world.random_world import RandomWorld
 from tests.core.harness import plant
 from tests.mutants.mutant import mutant
 from tests.scenarios.bugs import BUGS
+from tests.simulator.world.citizen import SimulatedCitizen
+from tests.simulator.world.random_world import RandomWorld
 
 
 @mutant("no stale read")

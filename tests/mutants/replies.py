@@ -8,13 +8,13 @@ from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.machines.actors.runs.joins import RunJoins
 from paxos_ray.machines.actors.runs.open_requests import OpenRequests
 from paxos_ray.machines.actors.store import ActorStore
-from paxos_ray.simulation.workloads.joining_caller import ONE_RUN, SAME_RUN
-from paxos_ray.simulation.workloads.request_ledger import ANSWERED, COMMITTED_REPLY, WOKEN
-from paxos_ray.simulation.workloads.request_schedule import RequestSchedule
-from paxos_ray.simulation.workloads.workflow_ledger import ACCOUNTED, LEFT, SIGNALS
 from tests.core.harness import plant
 from tests.mutants.mutant import mutant
 from tests.mutants.starts import starts
+from tests.simulator.workloads.joining_caller import ONE_RUN, SAME_RUN
+from tests.simulator.workloads.request_ledger import ANSWERED, COMMITTED_REPLY, WOKEN
+from tests.simulator.workloads.request_schedule import RequestSchedule
+from tests.simulator.workloads.workflow_ledger import ACCOUNTED, LEFT, SIGNALS
 
 
 def requests(seed: int) -> str | None:

@@ -8,11 +8,11 @@ from paxos_ray.machines.actors.runs.dependencies import Dependencies
 from paxos_ray.machines.actors.runs.idle_actors import IdleActors
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.level import LEVEL, Feature
-from paxos_ray.simulation.workloads.actor_ledger import QUERIES, STATE
-from paxos_ray.simulation.workloads.retention_ledger import FAILED_KEPT, IN_USE, REPORTED
-from paxos_ray.simulation.workloads.retention_schedule import RetentionSchedule
 from tests.core.harness import plant
 from tests.mutants.mutant import mutant, with_late_activations, with_patient_callers
+from tests.simulator.workloads.actor_ledger import QUERIES, STATE
+from tests.simulator.workloads.retention_ledger import FAILED_KEPT, IN_USE, REPORTED
+from tests.simulator.workloads.retention_schedule import RetentionSchedule
 
 
 def retention(seed: int) -> str | None:

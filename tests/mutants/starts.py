@@ -5,12 +5,12 @@ import pytest
 from paxos_ray.durable.host.runs import early_activations
 from paxos_ray.durable.host.runs.early_activations import EarlyActivations
 from paxos_ray.machines.actors.store import ActorStore
-from paxos_ray.simulation.workloads.admission_ledger import RUN_RATE, STOPPED
-from paxos_ray.simulation.workloads.limit_ledger import MAX_RUNS
-from paxos_ray.simulation.workloads.start_schedule import StartSchedule
-from paxos_ray.simulation.workloads.workflow_ledger import COMMITTED, JOURNAL, SENT
 from tests.core.harness import plant
 from tests.mutants.mutant import PROGRESS, mutant
+from tests.simulator.workloads.admission_ledger import RUN_RATE, STOPPED
+from tests.simulator.workloads.limit_ledger import MAX_RUNS
+from tests.simulator.workloads.start_schedule import StartSchedule
+from tests.simulator.workloads.workflow_ledger import COMMITTED, JOURNAL, SENT
 
 BEYOND_A_LIMIT = MAX_RUNS, RUN_RATE, STOPPED
 

@@ -14,10 +14,13 @@ from paxos_ray.machines.stored.changes import Ranges
 from paxos_ray.machines.stored.file_rows import FileRows
 from paxos_ray.machines.stored.rows import StoredRows
 from paxos_ray.machines.stored.tables import StoredTables
-from paxos_ray.simulation import Workload, run_schedule
-from paxos_ray.simulation.workloads import stored_twin
-from paxos_ray.simulation.workloads.key_bursts import KEYS_HOLD
-from paxos_ray.simulation.workloads.stored_twin import (
+from tests.core.harness import plant
+from tests.mutants.mutant import mutant, with_late_activations
+from tests.mutants.workflows import workflows
+from tests.simulator.seeds import Workload, run_schedule
+from tests.simulator.workloads import stored_twin
+from tests.simulator.workloads.key_bursts import KEYS_HOLD
+from tests.simulator.workloads.stored_twin import (
     BAD_READ,
     LOG_CONTINUES,
     PAIRED,
@@ -25,11 +28,8 @@ from paxos_ray.simulation.workloads.stored_twin import (
     SOUND_FILE,
     StoredTwin,
 )
-from paxos_ray.simulation.world.citizen_file import SimulatedCitizenFile
-from paxos_ray.simulation.world.state_file import SimulatedStateFile, SimulatedTransaction
-from tests.core.harness import plant
-from tests.mutants.mutant import mutant, with_late_activations
-from tests.mutants.workflows import workflows
+from tests.simulator.world.citizen_file import SimulatedCitizenFile
+from tests.simulator.world.state_file import SimulatedStateFile, SimulatedTransaction
 
 
 def stored(seed: int) -> str | None:

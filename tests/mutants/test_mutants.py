@@ -4,10 +4,10 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
-from paxos_ray.simulation.scenario import outcomes, parse
 from tests.mutants import table
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.mutant import FORK, INVALID, mutant
+from tests.simulator.scenario import outcomes, parse
 
 FOUND = table.load()
 BY_SEED = [name for name, found in FOUND.items() if found.seed is not None]

@@ -22,8 +22,10 @@ from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
-from paxos_ray.simulation.workloads.actor_ledger import STATE
-from paxos_ray.simulation.workloads.workflow_ledger import (
+from tests.core.harness import plant
+from tests.mutants.mutant import PROGRESS, mutant, with_late_activations
+from tests.simulator.workloads.actor_ledger import STATE
+from tests.simulator.workloads.workflow_ledger import (
     ACCOUNTED,
     ATTEMPTS,
     CLEANUP,
@@ -40,9 +42,7 @@ from paxos_ray.simulation.workloads.workflow_ledger import (
     SENT,
     SIGNALS,
 )
-from paxos_ray.simulation.workloads.workflow_schedule import WorkflowSchedule
-from tests.core.harness import plant
-from tests.mutants.mutant import PROGRESS, mutant, with_late_activations
+from tests.simulator.workloads.workflow_schedule import WorkflowSchedule
 
 
 def workflows(seed: int) -> str | None:

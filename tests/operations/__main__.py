@@ -10,8 +10,8 @@ from typing import Annotated
 
 import typer
 
-from paxos_ray.cli.commands.swarm import parse_seeds
 from tests.operations.run import SeedFailed, run
+from tests.simulator.commands.swarm import parse_seeds
 from tests.support.lean_ray import lean_ray
 
 

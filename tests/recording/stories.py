@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from paxos_ray.simulation import Recording
-from paxos_ray.simulation.scenario.commands import Script
+from tests.simulator.scenario.commands import Script
 
 
 def record(directory: Path, commands: str) -> Path:

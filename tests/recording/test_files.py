@@ -24,12 +24,11 @@ from paxos_ray.simulation import (
     Recording,
     Torn,
     Unrecordable,
-    record_schedule,
     records,
     replay,
-    run_schedule,
 )
 from tests.recording.resealing import Change, resealed
+from tests.simulator.seeds import record_schedule, run_schedule
 
 
 @pytest.fixture(scope="module")

@@ -5,16 +5,9 @@ from pathlib import Path
 import pytest
 
 from paxos_ray.core.position import Position
-from paxos_ray.simulation import (
-    Diagram,
-    Incident,
-    Workload,
-    diagram,
-    incidents,
-    record_schedule,
-    records,
-)
+from paxos_ray.simulation import Diagram, Incident, diagram, incidents, records
 from tests.recording.stories import record
+from tests.simulator.seeds import Workload, record_schedule
 
 DEATH = "enqueue a x; run 10; crash a; wait 30; hint b a; run 11; enqueue b y; run 500"
 KEPT = "No committed write was lost."

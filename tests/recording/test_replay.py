@@ -13,8 +13,9 @@ import pytest
 from paxos_ray.core.follower import Follower
 from paxos_ray.core.state import State
 from paxos_ray.recording.replay import BEFORE
-from paxos_ray.simulation import Difference, Recorder, record_schedule, records, replay
+from paxos_ray.simulation import Difference, Recorder, records, replay
 from tests.recording.resealing import resealed
+from tests.simulator.seeds import record_schedule
 
 SEEDS = range(6)
 
@@ -69,7 +70,8 @@ def test_another_process_replays_the_same(recorded: Path, hash_seed: str) -> Non
 
 def test_another_process_records_the_same(recorded: Path, tmp_path: Path) -> None:
     code = (
-        "import sys; from pathlib import Path; from paxos_ray.simulation import record_schedule\n"
+        "import sys; from pathlib import Path\n"
+        "from tests.simulator.seeds import record_schedule\n"
         "record_schedule(0, Path(sys.argv[1]))"
     )
     other_process("4711", "-c", code, tmp_path)

@@ -49,13 +49,13 @@ from paxos_ray.machines.classes.upgrade import Successor
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, encode_clock, encode_full, with_key
 from paxos_ray.machines.pickling.by_value import pack
-from paxos_ray.simulation.workloads.object_schedule import STATE_QUERIES
 from tests.durable.source.stores import SourceStore
 from tests.machines.actors.group import KEY, NAME, SLOT, WALL_MS, Store
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop
 from tests.machines.standard.sample_calls import TWICE
 from tests.released.paths import run_neutrally
+from tests.simulator.workloads.object_schedule import STATE_QUERIES
 
 HERE = Path(__file__).parent
 FILES = sorted(HERE.glob("state-*.json"), key=lambda path: int(path.stem.removeprefix("state-")))

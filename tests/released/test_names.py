@@ -32,13 +32,17 @@ PUBLIC = """
 from importlib import import_module
 from importlib.util import find_spec
 
+# The simulator's classes, which were never stored, are no longer in the package.
+SIMULATOR = "Bounds CrewError Exploration Finding NotFailing Shrunk Summary Tally".split()
+SIMULATOR += ["WorkerDied", "Workload"]
+
 def public(kinds, *packages):
     modules = [import_module(name) for name in packages if find_spec(name)]
     return {
         (module.__name__, name): getattr(module, name)
         for module in modules
         for name in module.__all__
-        if isinstance(getattr(module, name), kinds)
+        if isinstance(getattr(module, name), kinds) and name not in SIMULATOR
     }
 """
 

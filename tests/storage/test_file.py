@@ -8,11 +8,11 @@ import pytest
 
 from paxos_ray import StorageError
 from paxos_ray.core import Legislator, Position
-from paxos_ray.simulation.schedules.disks import ScheduleWithDisks
-from paxos_ray.storage.contents import FileContents
 from paxos_ray.storage.database import connect
 from paxos_ray.storage.file import FORMAT, CitizenFile, StoredLog, size_on_disk
 from paxos_ray.storage.journal import DiskChange, Journal
+from tests.simulator.schedules.disks import ScheduleWithDisks
+from tests.simulator.world.file_contents import FileContents
 from tests.support.files import OWNER
 
 

@@ -16,7 +16,6 @@ from paxos_ray.machines.stored.key_bytes import key_to_bytes
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.storage import database, kept_log, page_sums, wal
 from paxos_ray.storage.applied import AppliedRecord, record_path
-from paxos_ray.storage.contents import FileContents
 from paxos_ray.storage.event_file import EventFile
 from paxos_ray.storage.file import LABEL, CitizenFile, decode_options, size_on_disk
 from paxos_ray.storage.inventory import citizen_paths, describe_file
@@ -38,6 +37,7 @@ from paxos_ray.storage.state_file import SqliteStateFile
 from paxos_ray.storage.wal import WalGuard, rewrite_wal
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.settings import Settings, TargetSize
+from tests.simulator.world.file_contents import FileContents
 from tests.storage.archives import entries
 from tests.storage.formats import drop_expected_pages
 from tests.support.files import GOVERNED, open_files, store

@@ -89,6 +89,8 @@ PARTS = {
         "released/test_gateway_releases.py::test_other_mixes_of_releases",
         "released/test_names.py",
         "remote_clients",
+        "simulator/tests/test_explore_command.py",
+        "simulator/tests/test_swarm_command.py",
         "storage/test_state_file.py",
         "test_benchmarks.py",
         "test_jitter.py",
@@ -108,6 +110,7 @@ PARTS = {
         "machines",
         "procession",
         "simulation",
+        "simulator",
         "storage/test_damage.py",
     ],
     # Likewise, but only in `.ci/run all`.

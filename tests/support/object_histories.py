@@ -13,9 +13,9 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.operations import Operation as Call
 from paxos_ray.simulation.histories.history import HistoryRecorder, OpenCall, Operation
-from paxos_ray.simulation.workloads.clients import SimulatedClient
-from paxos_ray.simulation.workloads.models import CallContext
-from paxos_ray.simulation.workloads.reference_replay import ReferenceReplay
+from tests.simulator.workloads.clients import SimulatedClient
+from tests.simulator.workloads.models import CallContext
+from tests.simulator.workloads.reference_replay import ReferenceReplay
 
 
 class Ending(NamedTuple):

@@ -13,8 +13,8 @@ from itertools import pairwise
 from typing import Any
 
 from paxos_ray.core.position import Position
-from paxos_ray.simulation.workloads.bank import ACCOUNTS, EACH
-from paxos_ray.simulation.workloads.models import BANK, Refusal
+from tests.simulator.workloads.bank import ACCOUNTS, EACH
+from tests.simulator.workloads.models import BANK, Refusal
 from tests.support.object_histories import AppliedCall, Replay
 
 DONE = ("acknowledge", "answer")

@@ -19,9 +19,9 @@ QUICK_SUITE = {
         "procession",
         "recording/test_replay.py",
         "simulation/histories",
-        "simulation/scenario/test_scenarios.py",
-        "simulation/schedules/test_schedules.py",
-        "simulation/workloads/test_workflow_schedules.py",
+        "simulator/tests/test_scenarios.py",
+        "simulator/tests/test_schedules.py",
+        "simulator/tests/test_workflow_schedules.py",
     ],
     "islands on Ray": [
         "citizen/snapshots",

@@ -30,10 +30,10 @@ from paxos_ray.simulation.histories.history import (
     Operation,
 )
 from paxos_ray.simulation.histories.linearizability import check
-from paxos_ray.simulation.workloads.clients import PendingWrite
-from paxos_ray.simulation.workloads.models import MODELS, Refusal
-from paxos_ray.simulation.workloads.random_calls import untimed
 from paxos_ray.transport.link import RayLink
+from tests.simulator.workloads.clients import PendingWrite
+from tests.simulator.workloads.models import MODELS, Refusal
+from tests.simulator.workloads.random_calls import untimed
 from tests.support.object_histories import Replay, applied_calls, as_modeled, history
 from tests.support.object_invariants import broken
 

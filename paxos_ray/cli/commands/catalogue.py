@@ -232,22 +232,6 @@ _TESTING: Entries = {
         "Inject faults into a running island and check the results.",
         exits=exit_codes(wrong="a check failed, or a fault never occurred"),
     ),
-    "swarm": Command(
-        "commands.swarm:swarm",
-        "Run random fault schedules against simulated islands.",
-        exits=exit_codes(
-            on_ray=False,
-            wrong="a schedule failed",
-            refused="the --record directory already contains records",
-        ),
-    ),
-    "explore": Command(
-        "commands.explore:explore",
-        "Search all states of a small simulated island, within bounds.",
-        exits=exit_codes(
-            on_ray=False, wrong="an invariant is violated", timeout="the search stopped at --limit"
-        ),
-    ),
     "replay": Command(
         "commands.replay:replay_records",
         "Replay citizens' records and compare the results.",

@@ -1,7 +1,7 @@
 """Turns functions into commands that are imported on first use.
 
-Together, the commands depend on most of the package, including the simulator, which takes about a
-second to import. `catalogue` therefore describes them without importing them, and a `LazyGroup`
+Together, the commands depend on most of the package, which takes about a second to
+import. `catalogue` therefore describes them without importing them, and a `LazyGroup`
 loads only the one that the user typed. All commands share the same help format, signal handling and
 error handling.
 """

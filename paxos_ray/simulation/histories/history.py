@@ -8,6 +8,7 @@ two are concurrent.
 import threading
 from collections.abc import Callable, Hashable, Iterable
 from itertools import count
+from random import Random
 from types import NoneType
 from typing import Any, NamedTuple, Protocol
 
@@ -222,3 +223,13 @@ def by_object(operations: Iterable[Operation]) -> dict[str, list[Operation]]:
         # A copy, because the search distinguishes operations by identity.
         histories.setdefault(operation.object, []).append(operation._replace())
     return dict(sorted(histories.items()))
+
+
+def random_counter_write(random: Random, last_seen: int) -> tuple[str, tuple[int, ...]]:
+    """Return the method and arguments for a random write.
+
+    The write is an increment, or a `compare_and_set` that expects `last_seen`.
+    """
+    if random.random() < 0.25:
+        return "compare_and_set", (last_seen, last_seen + random.choice((-3, -1, 1, 7)))
+    return "increment", (random.choice((1, 1, 2, 3)),)

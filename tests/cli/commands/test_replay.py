@@ -10,9 +10,10 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.simulation import record_schedule, records
+from paxos_ray.simulation import records
 from tests.recording import stories
 from tests.recording.resealing import resealed
+from tests.simulator.seeds import record_schedule
 
 
 @pytest.fixture(scope="module")
@@ -210,19 +211,9 @@ def test_an_unreadable_folder_is_reported(
     assert f"{recorded / 'secret'}: Permission denied" in ran.err.replace("\n", "")
 
 
-COMMANDS = (
-    ("replay", None),
-    ("swarm", "--seeds", "1", "--jobs", "1"),
-    ("explore", "--entries", "0", "--changes", "0", "--crashes", "0", "--faults", "0"),
-)
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("command", COMMANDS, ids=lambda command: command[0])
-def test_output_errors_have_their_own_exit_codes(
-    recorded: Path, command: tuple[str | None, ...]
-) -> None:
-    run = [sys.executable, "-m", "paxos_ray.cli", *(each or str(recorded) for each in command)]
+def test_output_errors_have_their_own_exit_codes(recorded: Path) -> None:
+    run = [sys.executable, "-m", "paxos_ray.cli", "replay", str(recorded)]
     with Path("/dev/full").open("w") as full:
         ran = subprocess.run(run, stdout=full, stderr=subprocess.PIPE, text=True, check=False)
     assert ran.returncode == 6
@@ -240,16 +231,6 @@ def test_a_folder_without_records_is_rejected(program: Any, tmp_path: Path) -> N
     assert (ran.code, ran.out) == (4, "")
     assert f"there is no record in {tmp_path}" in ran.err
     assert program("replay", tmp_path / "nowhere").code == 2
-
-
-def test_a_swarm_records(program: Any, tmp_path: Path) -> None:
-    arguments = ("swarm", "--seeds", "1..2", "--jobs", "1", "--record", tmp_path)
-    assert program(*arguments).code == 0
-    assert {path.name for path in tmp_path.iterdir()} == {"1", "2"}
-    assert program("replay", tmp_path).code == 0
-    ran = program(*arguments)
-    assert ran.code == 4
-    assert "there are records in" in ran.err
 
 
 @pytest.mark.slow

@@ -11,13 +11,13 @@ import pytest
 from paxos_ray.cli.ui.replay import replay_endpoints
 from paxos_ray.cli.ui.server import PageServer
 from paxos_ray.simulation import Recording
-from paxos_ray.simulation.schedules.plan import RATES, draw
-from paxos_ray.simulation.schedules.schedule import Schedule
-from paxos_ray.simulation.world.base import CitizenSettings
-from paxos_ray.simulation.world.network import NetworkConditions
 from tests.cli.ui.browsing import Keys, actions, press, set_screen, text_of, until
 from tests.recording.resealing import resealed
 from tests.recording.stories import record
+from tests.simulator.schedules.plan import RATES, draw
+from tests.simulator.schedules.schedule import Schedule
+from tests.simulator.world.base import CitizenSettings
+from tests.simulator.world.network import NetworkConditions
 
 pytestmark = pytest.mark.slow
 

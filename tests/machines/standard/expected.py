@@ -3,7 +3,7 @@
 from collections import Counter
 from typing import Any
 
-from paxos_ray.simulation.workloads.models.queue import outcome
+from tests.simulator.workloads.models.queue import outcome
 
 Events = list[tuple[Any, Any]]
 

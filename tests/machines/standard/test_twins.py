@@ -19,10 +19,10 @@ from paxos_ray.machines.standard.queue import Queue
 from paxos_ray.machines.standard.semaphore import Semaphore
 from paxos_ray.machines.standard.sequence import Sequence
 from paxos_ray.machines.standard.set import Set
-from paxos_ray.simulation.workloads.models import READS
 from tests.core.harness import plant
 from tests.machines.standard.calls import CHANGES, QUERIES, calls
 from tests.machines.standard.twins import SESSIONS, Twins
+from tests.simulator.workloads.models import READS
 
 KINDS = (Barrier, Election, List, Lock, Map, Queue, Semaphore, Sequence, Set)
 EXAMPLES = 40

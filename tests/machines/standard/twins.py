@@ -8,8 +8,8 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines import Context, MachineError
 from paxos_ray.machines.standard.base import Standard
 from paxos_ray.machines.values.digest import canonical, digest
-from paxos_ray.simulation.workloads.models import MODELS, CallContext, Refusal, expired_keys
 from tests.machines.standard.expected import expected_events
+from tests.simulator.workloads.models import MODELS, CallContext, Refusal, expired_keys
 
 SESSIONS = tuple(Position(1, number) for number in (1, 2, 3))
 

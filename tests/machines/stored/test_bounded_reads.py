@@ -17,9 +17,9 @@ from paxos_ray.machines.stored.changes import DELETED
 from paxos_ray.machines.stored.rows import StoredRows
 from paxos_ray.machines.stored.tables import Outdated, StoredTables
 from paxos_ray.machines.values.digest import run_steps
-from paxos_ray.simulation.world.state_file import SimulatedStateFile
 from tests.machines.actors.group import KEY, NAME, SLOT, Store
 from tests.machines.shop import Shop
+from tests.simulator.world.state_file import SimulatedStateFile
 
 MANY = 1_500
 FEW = 30

@@ -9,7 +9,7 @@ from paxos_ray.machines.stored import changes
 from paxos_ray.machines.stored.changes import Ranges
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.machines.values.digest import run_steps
-from paxos_ray.simulation.world.state_file import SimulatedStateFile
+from tests.simulator.world.state_file import SimulatedStateFile
 
 KEYS = range(12)
 

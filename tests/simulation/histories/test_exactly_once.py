@@ -6,7 +6,7 @@ from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import encode_batch, encode_open
 from paxos_ray.simulation.histories.exactly_once import Attempt, find_violations
-from paxos_ray.simulation.workloads.reference_replay import ReferenceReplay
+from tests.simulator.workloads.reference_replay import ReferenceReplay
 
 FIRST, SECOND = Position(1, 1), Position(1, 2)
 ADD = ("x", "increment", (1,))

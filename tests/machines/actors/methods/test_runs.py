@@ -49,8 +49,8 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import with_key
 from paxos_ray.machines.stored.tables import StoredTables
-from paxos_ray.simulation.world.state_file import SimulatedStateFile
 from tests.machines.actors.methods.played import Run, handled_by
+from tests.simulator.world.state_file import SimulatedStateFile
 
 
 def test_a_start_is_checked_unless_a_method_has_committed_it(new_group):

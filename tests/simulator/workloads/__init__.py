@@ -1,0 +1,1 @@
+"""Simulated clients, the objects they call, and checks on their results."""
