@@ -42,7 +42,7 @@ if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
     from paxos_ray.client.gather import gather as gather
     from paxos_ray.client.gather import wait as wait
     from paxos_ray.client.gather import wait_async as wait_async
-    from paxos_ray.client.reads.read_batches import Consistency as Consistency
+    from paxos_ray.client.read_batches import Consistency as Consistency
     from paxos_ray.client.response import Response as Response
     from paxos_ray.client.streams.event_buffer import Change as Change
     from paxos_ray.core.government import Citizen as Citizen
@@ -246,7 +246,7 @@ if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
 _EXPORTS = {
     "client.flow_control": ["Backlog"],
     "client.gather": ["gather", "wait", "wait_async"],
-    "client.reads.read_batches": ["Consistency"],
+    "client.read_batches": ["Consistency"],
     "client.response": ["Response"],
     "client.streams.event_buffer": ["Change"],
     "core.government": ["Citizen", "Government"],

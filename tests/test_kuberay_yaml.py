@@ -24,7 +24,7 @@ from pydantic.alias_generators import to_camel
 from ray._private.resource_and_label_spec import ResourceAndLabelSpec
 from ray.autoscaler._private.kuberay import autoscaling_config
 
-from paxos_ray.cli import http_probes
+from paxos_ray.cli import http_middleware
 from paxos_ray.cli.app import app
 from paxos_ray.cli.commands.http import TOKEN
 from paxos_ray.wire.addresses import parse_gateway
@@ -430,7 +430,7 @@ def read_server(file: Path, spec: Spec) -> Server:
     for kind, path in {"startup": "/livez", "liveness": "/livez", "readiness": "/readyz"}.items():
         probe = fields.pop(f"{kind}Probe")
         assert probe["httpGet"] == {"path": path, "port": port["targetPort"]}
-        assert probe["timeoutSeconds"] > http_probes.TIMEOUT_S
+        assert probe["timeoutSeconds"] > http_middleware.TIMEOUT_S
     image = spec.head_group_spec.template.spec.containers[0].image
     assert Container.model_validate(fields).image == image
     assert container["volumeMounts"][0]["name"] == template["spec"]["volumes"][0]["name"]

@@ -1,22 +1,37 @@
 """Runs Pydantic AI's model requests, tools and capability operations as steps."""
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+import inspect
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from contextvars import Context, ContextVar, copy_context
 from copy import copy
 from dataclasses import replace
 from typing import Any, Final, Literal
 
-from pydantic_ai import RunUsage, TextContent, UserContent
+from pydantic_ai import (
+    AbstractToolset,
+    FunctionToolset,
+    RunUsage,
+    TextContent,
+    UserContent,
+    exceptions,
+)
 from pydantic_ai import durable_exec as engine
+from pydantic_ai.toolsets.function import FunctionToolsetTool
 
 import paxos_ray
-from paxos_ray.agents.detached import with_detached_function
-from paxos_ray.agents.options import LISTING_DEFAULTS, METADATA_KEY, Options, checked
 from paxos_ray.agents.overrides import OVERRIDE
 from paxos_ray.agents.records import Record, record_of, result_of
-from paxos_ray.agents.steps import current, in_step, key_of
+from paxos_ray.agents.steps import (
+    LISTING_DEFAULTS,
+    METADATA_KEY,
+    Options,
+    checked,
+    current,
+    in_step,
+    key_of,
+)
 from paxos_ray.agents.streams import streamed_request
 
 _DETACHED_VALUES: Final = "paxos_ray: detached tools keep their values"
@@ -26,6 +41,17 @@ It is needed because a detached tool's step has no `Record` of its own.
 """
 
 _variables: ContextVar[Context | None] = ContextVar("paxos_ray agent variables", default=None)
+
+_ANSWERS: Final = (
+    exceptions.ModelRetry,
+    exceptions.ToolFailed,
+    exceptions.ApprovalRequired,
+    exceptions.CallDeferred,
+)
+"""Exceptions that a tool raises to respond to its agent.
+
+The step returns them and is not retried.
+"""
 
 
 @contextmanager
@@ -217,3 +243,87 @@ def _identity_of(part: UserContent) -> str | None:
     if isinstance(part, str):
         return part
     return part.content if isinstance(part, TextContent) else getattr(part, "identifier", None)
+
+
+def with_detached_function(
+    capability: engine.BaseDurabilityCapability[Any],
+    toolset_id: str,
+    params: engine.ToolsetCallToolParams,
+    step: paxos_ray.StepCaller,
+) -> engine.ToolsetCallToolParams:
+    """Return a copy of the call that runs the tool's function through `step`.
+
+    An agent cannot be pickled, so Pydantic AI's part of the call stays in the workflow method. Only
+    the function and its arguments are sent to the step's process.
+
+    Raises `InvalidArgument` if the tool cannot be detached.
+    """
+    tool = params.tool
+    toolset = _toolset_of(capability, toolset_id)
+    if not (isinstance(tool, FunctionToolsetTool) and toolset is not None):
+        raise paxos_ray.InvalidArgument(
+            f"the tool {params.name} cannot be detached, since its toolset has its own call_tool"
+        )
+    original = toolset.tools[tool.original_name or params.name].function_schema
+
+    async def take_step(*args: Any, **kwargs: Any) -> Any:
+        fields = None
+        if original.takes_ctx:
+            fields = engine.DurableRunContext.serialize_run_context(params.ctx)
+            args = (params.ctx.deps, *args[1:])
+        result = await step(_call, type(capability), original.function, fields, args, kwargs)
+        if isinstance(result, _ANSWERS):
+            raise result
+        return result
+
+    schema = copy(original)
+    schema.function = take_step
+    schema.is_async = True
+    return replace(params, tool=replace(tool, call_func=schema.call))
+
+
+def _toolset_of(
+    capability: engine.BaseDurabilityCapability[Any], id: str
+) -> FunctionToolset[Any] | None:
+    """Return the function toolset with this ID.
+
+    Returns None if it overrides `call_tool`, because every replay would rerun the override.
+    """
+    assert capability.agent is not None
+    leaves: list[AbstractToolset[Any]] = []
+    for toolset in capability.agent.toolsets:
+        toolset.apply(leaves.append)
+    for leaf in leaves:
+        if isinstance(leaf, FunctionToolset) and leaf.id == id:
+            return leaf if type(leaf).call_tool is FunctionToolset.call_tool else None
+    return None
+
+
+def _call(
+    capability: type[engine.BaseDurabilityCapability[Any]],
+    function: Callable[..., Any],
+    fields: dict[str, Any] | None,
+    args: tuple[Any, ...],
+    kwargs: dict[str, Any],
+) -> Any:
+    """Call the tool's function inside the step.
+
+    `fields` is the serialized tool context. If it is given, `args` starts with the context's
+    `deps`.
+    """
+    if fields is not None:
+        spec = capability.engine_spec
+        ctx = engine.DurableRunContext.restore(fields, deps=args[0], agent=None, engine_spec=spec)
+        args = (ctx, *args[1:])
+    try:
+        result = function(*args, **kwargs)
+    except _ANSWERS as answer:
+        return answer
+    return _finish(result) if inspect.isawaitable(result) else result
+
+
+async def _finish(result: Awaitable[Any]) -> Any:
+    try:
+        return await result
+    except _ANSWERS as answer:
+        return answer

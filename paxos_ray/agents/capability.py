@@ -1,7 +1,9 @@
-"""The capability that users add to an agent."""
+"""The capability that users add to an agent.
+
+It rejects the parts of an agent that cannot be durable, before the agent starts.
+"""
 
 # ruff: noqa: D102 - the library documents its hooks
-
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Mapping
 from copy import copy
 from dataclasses import replace
@@ -10,11 +12,14 @@ from functools import partial
 from typing import Any, Literal
 
 from pydantic_ai import (
+    AbstractConcurrencyLimiter,
     AbstractToolset,
     Agent,
     AgentRunResult,
     DeferredToolRequests,
     DeferredToolResults,
+    ExternalToolset,
+    FunctionToolset,
     ModelResponse,
     RunContext,
 )
@@ -25,8 +30,10 @@ from pydantic_ai.capabilities import (
     CapabilityOrdering,
     CombinedCapability,
     HandleDeferredToolCalls,
+    WrapperCapability,
     WrapRunHandler,
 )
+from pydantic_ai.durable_exec import BaseDurabilityCapability
 from pydantic_ai.messages import (
     AgentStreamEvent,
     FunctionToolCallEvent,
@@ -42,17 +49,16 @@ from paxos_ray.agents.answers import (
     Showing,
     ShowingBackend,
     current_answer,
+    end_probe,
+    has_output_function,
     run_and_show,
 )
 from paxos_ray.agents.approvals import SignalWaiter, ask_for_approvals
 from paxos_ray.agents.backend import StepBackend, variables_for_steps
-from paxos_ray.agents.checks import end_probe, has_output_function
 from paxos_ray.agents.models import cached_model
-from paxos_ray.agents.options import METADATA_KEY, MODEL_DEFAULTS, TOOL_DEFAULTS, checked
 from paxos_ray.agents.output import emit_progress, emit_response
 from paxos_ray.agents.overrides import OverridableDurability
-from paxos_ray.agents.refusals import refuse_limiters, refuse_toolsets_without_steps
-from paxos_ray.agents.steps import current
+from paxos_ray.agents.steps import METADATA_KEY, MODEL_DEFAULTS, TOOL_DEFAULTS, checked, current
 
 
 class PaxosDurability(OverridableDurability):
@@ -333,4 +339,45 @@ def _checked_timeout(value: object) -> float | None:
         return seconds
     raise paxos_ray.InvalidArgument(
         f"approval_timeout_s must be a positive number of seconds or a timedelta, not {value!r}"
+    )
+
+
+def refuse_limiters(agent: AbstractAgent[Any, Any]) -> None:
+    """Raise `InvalidArgument` if the agent's runs share a limiter.
+
+    One run cannot wake another, so the runs would otherwise fail only under load or on replay.
+    """
+    if any(isinstance(each, AbstractConcurrencyLimiter) for each in vars(agent).copy().values()):
+        raise paxos_ray.InvalidArgument(
+            "an agent in a workflow cannot have max_concurrency, or a limiter as its "
+            "max_tool_concurrency: give its group max_runs, or its steps a limit"
+        )
+
+
+def refuse_toolsets_without_steps(
+    agent: AbstractAgent[Any, Any], toolset: AbstractToolset[Any]
+) -> None:
+    """Raise `InvalidArgument` if every replay would call some of the tools again.
+
+    Checks the run's `toolset` and any toolsets that the agent's capabilities add to it.
+    """
+    toolset.visit_and_replace(_checked)  # skips the toolsets that run as steps
+
+    def check_added(capability: AbstractCapability[Any]) -> None:
+        if not isinstance(capability, BaseDurabilityCapability | WrapperCapability):
+            if (added := capability.get_wrapper_toolset(FunctionToolset())) is not None:
+                added.visit_and_replace(_checked)
+
+    agent.root_capability.apply(check_added)
+
+
+def _checked(leaf: AbstractToolset[Any]) -> AbstractToolset[Any]:
+    if isinstance(leaf, ExternalToolset):  # it runs no tools
+        return leaf
+    if isinstance(leaf, FunctionToolset):
+        if all(tool.durable is False for tool in leaf.tools.values()):
+            return leaf
+    raise paxos_ray.InvalidArgument(
+        f"the tools of {leaf.label} would not run as steps, so each replay would call them again: "
+        "pass the agent toolsets=[DynamicToolset(lambda ctx: toolset, id=…)] instead"
     )

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from paxos_ray.chaos import accounts, faults, reviews
 from paxos_ray.chaos import checks as verdict
 from paxos_ray.chaos.checks import CallHistory, Check, ObservedLog
-from paxos_ray.chaos.client_pool import ClientPool
+from paxos_ray.chaos.client import ClientPool
 from paxos_ray.chaos.driver import Driver
 from paxos_ray.chaos.errors import DriverFailed, FaultSkipped
 from paxos_ray.chaos.faults import FAULTS

@@ -25,7 +25,7 @@ from paxos_ray.citizen.pace import PaceMeter
 from paxos_ray.citizen.pending_calls import PendingCalls
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.recovery import Recovery, start_as_founder
-from paxos_ray.citizen.scrubbing.scrubber import Scrubber
+from paxos_ray.citizen.scrubber import Scrubber
 from paxos_ray.citizen.snapshots.transfer import SnapshotTransfer
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.status import StatusReporter

@@ -7,7 +7,7 @@ until they are durable, because a client must never see a write that a crash cou
 This module also decides when to write a *checkpoint*: an on-disk copy of the state that makes the
 preceding log unnecessary for a restart. `pending_checkpoint` writes checkpoints, and `restart`
 reads them. While a checkpoint is writing rows, new changes accumulate in memory. If there are too
-many (`changed_rows`), committed entries wait before being applied.
+many (`ChangedRows`), committed entries wait before being applied.
 """
 
 import logging
@@ -18,8 +18,7 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import unquote
 
-from paxos_ray.citizen.changed_rows import ChangedRows
-from paxos_ray.citizen.pending_checkpoint import PendingCheckpoint
+from paxos_ray.citizen.pending_checkpoint import ChangedRows, PendingCheckpoint
 from paxos_ray.citizen.removal import Removal
 from paxos_ray.citizen.restart import Restart
 from paxos_ray.citizen.state import CitizenState

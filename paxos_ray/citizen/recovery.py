@@ -12,9 +12,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from paxos_ray.citizen.maintenance import new_replica
-from paxos_ray.citizen.old_python import founder_error
 from paxos_ray.citizen.persistence import Persistence
-from paxos_ray.citizen.replay import explain_difference, explain_unusable_state
+from paxos_ray.citizen.replay import explain_difference, explain_unusable_state, founder_error
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
 from paxos_ray.citizen.snapshots.rows import rows_address_in
 from paxos_ray.citizen.state import CitizenState

@@ -4,9 +4,10 @@
 """
 
 import asyncio
+import threading
+import time
 from typing import Any
 
-from paxos_ray.citizen.acting_lease import ActingLease
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.citizen.kept_level import keep_level
 from paxos_ray.storage.page_source import PageRequest
@@ -14,6 +15,31 @@ from paxos_ray.storage.state_copy import CopyPart, CopyPosition
 from paxos_ray.wire import requests
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.requests import Handler, RowsAnswer
+
+
+class ActingLease:
+    """A voter's share of the lease that lets only one deputy act for a lost coordinator.
+
+    Only efficiency depends on it, so it is kept in memory. Two acting deputies would each start a
+    replacement for every lost citizen.
+
+    Grants the lease to one deputy at a time. Thread-safe.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._holder = ""
+        self._until = 0.0
+
+    def claim(self, deputy: str, seconds: float) -> bool:
+        """Grant or renew the lease for this many seconds, unless another deputy holds it."""
+        with self._lock:
+            now = time.monotonic()
+            if deputy != self._holder and now < self._until:
+                return False
+            self._holder = deputy
+            self._until = now + seconds
+            return True
 
 
 def citizen_handlers(citizen: Citizen) -> list[Handler]:

@@ -12,9 +12,14 @@ from dataclasses import replace
 from itertools import chain
 from typing import NamedTuple
 
-from paxos_ray.citizen.changed_rows import ChangedRows
-from paxos_ray.citizen.old_python import restart_error
-from paxos_ray.citizen.replay import Replayed, explain_unusable_state, read_with_applied, replay_log
+from paxos_ray.citizen.pending_checkpoint import ChangedRows
+from paxos_ray.citizen.replay import (
+    Replayed,
+    explain_unusable_state,
+    read_with_applied,
+    replay_log,
+    restart_error,
+)
 from paxos_ray.citizen.snapshots.chunks import PieceReader
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.core import Entry

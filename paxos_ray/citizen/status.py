@@ -11,7 +11,7 @@ from paxos_ray.citizen.event_copy import EventCopy
 from paxos_ray.citizen.kept_level import kept_level, offered_level
 from paxos_ray.citizen.pace import PaceMeter
 from paxos_ray.citizen.persistence import Persistence
-from paxos_ray.citizen.scrubbing.scrubber import Scrubber
+from paxos_ray.citizen.scrubber import Scrubber
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.watchdog import POLL_INTERVAL_S, Watchdog
 from paxos_ray.machines import LEVEL

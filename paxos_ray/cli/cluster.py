@@ -10,16 +10,18 @@ process is connected.
 
 import io
 import os
+import re
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import paxos_ray
-from paxos_ray.cli import folders, gateways, local_clusters
+from paxos_ray.cli import folders, gateways
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.output.render import err, only_results, say
 from paxos_ray.cli.signals import exit_on_interrupt, handle_sigterm
+from paxos_ray.system import command_lines, variable_of
 from paxos_ray.wire.addresses import is_gateway
 
 if TYPE_CHECKING:
@@ -30,6 +32,9 @@ LOCAL = "local"
 
 last_used: str | None = None
 """The address of the cluster that this process used most recently."""
+
+_RAYLET = re.compile(r"(?:(?:/(?:(?! -).)*|\S*)/)?raylet -.*?-gcs-address=(\S+)")
+"""Matches a raylet's command line. Its absolute path may contain spaces."""
 
 
 class Place(Protocol):
@@ -111,7 +116,7 @@ def is_available(address: str | None) -> bool:
     """Return whether a cluster was specified or is running on this machine."""
     if address == LOCAL:
         return False
-    return _effective_address(address) != "auto" or bool(local_clusters.clusters())
+    return _effective_address(address) != "auto" or bool(local_clusters())
 
 
 def warn_if_expected(address: str | None) -> None:
@@ -148,7 +153,7 @@ def _effective_address(address: str | None) -> str:
 
 
 def _choose(address: str | None) -> str:
-    named, running_here = _effective_address(address), local_clusters.clusters()
+    named, running_here = _effective_address(address), local_clusters()
     if named == "auto":
         if len(running_here) > 1:
             raise CommandError(
@@ -172,3 +177,22 @@ def _is_connected() -> bool:
     """Return whether Ray is already connected, as when a program calls `main`."""
     ray = sys.modules.get("ray")
     return ray is not None and bool(ray.is_initialized())
+
+
+def local_clusters() -> dict[str, bool]:
+    """Map the address of each Ray cluster with a local node to whether it needs a token.
+
+    Finds local Ray clusters by scanning processes, without importing Ray.
+
+    The value is False if the current user cannot read the process's environment.
+
+    Each node runs a `raylet` process with the cluster address on its command line. Nodes in other
+    network namespaces (containers) are not reachable at that address and are omitted.
+    """
+    found: dict[str, bool] = {}
+    with suppress(OSError):  # fall back to Ray's own cluster discovery
+        for pid, command in command_lines().items():
+            if raylet := _RAYLET.match(command):
+                token = variable_of(pid, "RAY_AUTH_MODE").lower() == "token"
+                found[raylet[1]] = found.get(raylet[1], False) or token
+    return dict(sorted(found.items()))

@@ -26,8 +26,8 @@ from paxos_ray.client.home import IslandClient, IslandId, home, home_client
 from paxos_ray.client.interfaces import DISTANT_S, Caller, CallFailed, Link, ProcessEnded
 from paxos_ray.client.leader_calls import OPEN, Inquiry, LeaderCall, LeaderCalls
 from paxos_ray.client.level_gate import LevelGate
-from paxos_ray.client.reads.read_batches import Consistency
-from paxos_ray.client.reads.replica_reads import ReadAccess, ReplicaReads
+from paxos_ray.client.read_batches import Consistency
+from paxos_ray.client.replica_reads import ReadAccess, ReplicaReads
 from paxos_ray.client.response import Response
 from paxos_ray.client.retries import Retries
 from paxos_ray.client.session import ClientSession

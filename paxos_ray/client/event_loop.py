@@ -3,6 +3,12 @@
 All clients in a process share one loop, which owns their state. Other threads only enqueue work and
 wake the loop. As a result, no locks are needed, and neither Ctrl-C nor a finalizer can interrupt an
 update halfway through.
+
+Pauses the clients' event loop between two callbacks while another thread forks.
+
+A child inherits the locks that other threads hold, and nothing releases them. A client that is
+connecting takes some that the child needs for its own connection: those of the modules that it
+imports, and those of OpenSSL and the resolver.
 """
 
 import asyncio
@@ -10,10 +16,10 @@ import atexit
 import contextlib
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
-from paxos_ray.client import forks
 from paxos_ray.retry import Deadline
 from paxos_ray.system import real_time
 from paxos_ray.system.fork_safety import ForkStep, module_lock, on_fork
@@ -28,6 +34,14 @@ _ending = False  # whether the program is exiting
 
 EXIT_TIMEOUT_S = 0.5
 """How long to wait for a busy loop at program exit, in seconds."""
+
+FORK_TIMEOUT_S = 1.0
+"""How long a fork waits for the loop, which may itself be waiting for the forking thread."""
+
+_POLL_INTERVAL_S = 0.001
+
+_delays: set[object] = set()
+_fork = threading.local()
 
 
 def start_loop(name: str) -> asyncio.AbstractEventLoop:
@@ -130,14 +144,14 @@ class Waker:
 def _pause_for_fork() -> None:
     for loop, thread in _running:
         if loop in _shared and thread is not threading.current_thread() and not _ending:
-            forks.pause(loop)
+            _pause_loop(loop)
 
 
 def _forget_loops() -> None:
     """Discard the loops in a forked child, where no threads run them."""
     _shared.clear()
     _running.clear()
-    forks.forget()
+    _forget_pause()
 
 
 def _end_loops() -> None:
@@ -152,5 +166,46 @@ def _end_loops() -> None:
         thread.join(deadline.left_s())
 
 
-on_fork(ForkStep.THREADS, before=_pause_for_fork, in_parent=forks.resume, in_child=_forget_loops)
+@contextmanager
+def delaying_forks() -> Iterator[None]:
+    """Make forks wait while a coroutine in the clients' loop awaits a thread that takes locks."""
+    _delays.add(delay := object())
+    try:
+        yield
+    finally:
+        _delays.discard(delay)
+
+
+def _pause_loop(loop: asyncio.AbstractEventLoop) -> None:
+    """Block a loop that runs in another thread until this thread calls `_resume_loops`."""
+    is_paused = threading.Event()
+    has_forked = _fork.has_forked = threading.Event()
+    # A lookup that takes this long is waiting for the network, and holds no lock.
+    delays_end = Deadline(FORK_TIMEOUT_S / 2)
+
+    def block() -> None:
+        if _delays and not delays_end.expired:
+            loop.call_later(_POLL_INTERVAL_S, block)
+        else:
+            is_paused.set()
+            has_forked.wait(FORK_TIMEOUT_S)
+
+    with suppress(RuntimeError):  # the loop is closed
+        loop.call_soon_threadsafe(block)
+        is_paused.wait(FORK_TIMEOUT_S)
+
+
+def _resume_loops() -> None:
+    """Let the loop continue in the parent."""
+    if (has_forked := vars(_fork).pop("has_forked", None)) is not None:
+        has_forked.set()
+
+
+def _forget_pause() -> None:
+    """Discard the parent's state in a child."""
+    vars(_fork).clear()
+    _delays.clear()
+
+
+on_fork(ForkStep.THREADS, before=_pause_for_fork, in_parent=_resume_loops, in_child=_forget_loops)
 atexit.register(_end_loops)

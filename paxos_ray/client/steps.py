@@ -5,9 +5,10 @@ the rule "unknown is not failed".
 """
 
 from collections.abc import Callable
-from contextvars import ContextVar
+from contextvars import Context, ContextVar, copy_context
 from typing import Any, NamedTuple
 
+from paxos_ray.machines.context import current_context
 from paxos_ray.machines.operations import KEYED, REGISTRY, Operation
 
 current_step: ContextVar[Any] = ContextVar("paxos_ray step", default=None)
@@ -18,6 +19,9 @@ task_of_step: ContextVar[Callable[[], bool] | None] = ContextVar("paxos_ray task
 
 writes_of_task: ContextVar[Any] = ContextVar("paxos_ray task's writes", default=None)
 """The `WaitingWrites` of the task in `task_of_step`."""
+
+lenders: dict[int, Context] = {}
+"""The variables of running methods and steps, by the `id` of their reference to the client."""
 
 
 class TaskOrigin(NamedTuple):
@@ -84,3 +88,31 @@ def repeater_for(operation: Operation) -> Callable[[], bool] | None:
     if (name, method) == (REGISTRY, "messages.post"):
         _, method, *_ = arguments
     return step._may_repeat if method == KEYED else None
+
+
+def lend[C](client: C) -> C:
+    """Return a reference to a client that remembers the current context variables.
+
+    Lets a handle that a method or a step obtained act for it in other threads.
+
+    A thread does not inherit context variables, so its calls would get no idempotency keys. The
+    handles from `context().island` therefore have their own reference to the client, by which they
+    find the variables of the code that obtained them, as long as that code is running.
+
+    Keep the reference until you have passed it to `take_back`.
+    """
+    reference = object.__new__(type(client))
+    reference.__dict__ = client.__dict__  # a distinct object that shares all state
+    lenders[id(reference)] = copy_context()
+    return reference
+
+
+def take_back(reference: Any) -> None:
+    """Make a reference from `lend` an ordinary client."""
+    lenders.pop(id(reference), None)
+
+
+def lent_variables(client: Any) -> Context | None:
+    """Return the variables to make a call in, or None to use the current ones."""
+    variables = lenders.get(id(client)) if current_context.get() is None else None
+    return None if variables is None else variables.copy()

@@ -21,10 +21,10 @@ from ray.exceptions import ActorDiedError, RayError
 from paxos_ray.coordinator.deposed import exit_if_deposed
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.distance import PlacedDeputy
+from paxos_ray.coordinator.membership.launches import RateLimit
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.nodes import lost_nodes
 from paxos_ray.coordinator.membership.placement import Needs, Suitable, needs_second_deputy
-from paxos_ray.coordinator.membership.rate_limit import RateLimit
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.node_probes import choose_responsive, raylet_address

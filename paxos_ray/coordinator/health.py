@@ -9,10 +9,11 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
 
-from paxos_ray.coordinator.network_alarms import election_alarms, link_alarms
 from paxos_ray.coordinator.outages import (
     advice_to_drain,
+    election_alarms,
     head_alarms,
+    link_alarms,
     why_no_majority,
     with_caution,
 )

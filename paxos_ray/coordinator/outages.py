@@ -1,4 +1,6 @@
-"""Describes the loss of Ray's head or of a majority, and withholds advice that would add to it.
+"""The alarms about outages: broken links, and the loss of Ray's head or of a majority.
+
+Broken links can also cause repeated elections. Advice that would add to an outage is withheld.
 
 Stopping a process is normally harmless, because the island replaces it. That needs Ray's head, and
 for a voter, a majority without that voter.
@@ -8,9 +10,9 @@ import shlex
 from collections.abc import Collection, Iterator
 
 from paxos_ray.core.government import Government
-from paxos_ray.wire.events import UNREACHABLE_HEAD, Alarm, AlarmKind
+from paxos_ray.wire.events import LOST_COORDINATOR, UNREACHABLE_HEAD, Alarm, AlarmKind
 from paxos_ray.wire.reports import IslandReport
-from paxos_ray.wire.settings import Settings
+from paxos_ray.wire.settings import DEPUTIES, Settings
 
 _NEED_HEAD: frozenset[AlarmKind] = frozenset(
     {
@@ -31,6 +33,9 @@ DISK_ADVICE = "Fix the full or unwritable disks first. Their voters then restart
 """Replaces the advice for a lost majority, which could lead to a needless recovery."""
 
 _HEAD_FIRST = "Bring Ray's head back first, because no process can start without it"
+
+MAX_ELECTIONS = 10
+"""The number of unplanned elections per minute at which an alarm is raised."""
 
 
 def head_alarms(report: IslandReport) -> Iterator[Alarm]:
@@ -109,3 +114,29 @@ def advice_without_majority(
         f"Bring the dead voters' machines back with their disks, and {effect}. Only if they are "
         f"gone for good, {last_resort}"
     )
+
+
+def link_alarms(report: IslandReport) -> Iterator[Alarm]:
+    """Yield an alarm for each node that the reporting relay cannot reach, although others can."""
+    relay = "deputy" if LOST_COORDINATOR in report.program_alarms else "coordinator"
+    here = next((node.address for node in report.nodes if node.id == report.node), report.node)
+    for address in sorted({*report.broken_links.values()}):
+        ids = (id for id, each in report.broken_links.items() if each == address)
+        names = sorted({"a deputy" if id in DEPUTIES else f"replica {id}" for id in ids})
+        link = f"the link between the nodes at {here} and {address}"
+        line = (
+            f"{link} is broken. The {relay} on {here} cannot reach {' or '.join(names)} on "
+            f"{address}, although other voters can. Check the routes and firewalls between them"
+        )
+        yield Alarm("link_broken", link, line)
+
+
+def election_alarms(report: IslandReport) -> Iterator[Alarm]:
+    """Yield an alarm if the government keeps changing."""
+    if report.recent_elections >= MAX_ELECTIONS:
+        line = (
+            f"the government keeps changing: there were {report.recent_elections} elections in the "
+            "last minute, and each one pauses writes. Check the network between the voters' nodes, "
+            "and whether those nodes are overloaded"
+        )
+        yield Alarm("government_unstable", "the repeated elections", line)

@@ -11,8 +11,8 @@ from zoneinfo import ZoneInfo
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandId
-from paxos_ray.client.lending import lend, take_back
 from paxos_ray.client.response import Response
+from paxos_ray.client.steps import lend, take_back
 from paxos_ray.durable.calling.call_keys import MethodKeys, call_name
 from paxos_ray.durable.calling.context_base import (
     CallingContext,
@@ -179,7 +179,7 @@ class ActorContext(CallingContext):
         self._now: datetime | None = None
         self._is_over = False  # whether the method or step has ended
         self._keys: MethodKeys | None = None
-        self._lent: HostIsland | None = None  # see `client.lending`
+        self._lent: HostIsland | None = None  # see `client.steps`
         self._calls: dict[Response[Any], ActorName | None] = {}
         self._waits: dict[Future[Any], ActorName] = {}
         self._grants: list[Grant] = []  # acquired without a `with` block

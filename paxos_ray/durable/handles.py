@@ -29,7 +29,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.home import is_same_island
 from paxos_ray.client.live_iterator import limit_of
-from paxos_ray.client.reads.read_batches import check_consistency
+from paxos_ray.client.read_batches import check_consistency
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import origin_of_task, repeater_for
 from paxos_ray.client.tracing import API, trace

@@ -17,8 +17,8 @@ from pathlib import Path
 
 from paxos_ray.island.stored_launch import latest_options
 from paxos_ray.storage.directory import FOUNDING, LOCK, STORED
+from paxos_ray.storage.disk_space import CONTAINER, IN_CONTAINER, MEMORY, filesystem_of, is_shared
 from paxos_ray.storage.file import delete_files
-from paxos_ray.storage.filesystems import CONTAINER, IN_CONTAINER, MEMORY, filesystem_of, is_shared
 from paxos_ray.storage.inventory import (
     RestartPlan,
     StoredCitizen,

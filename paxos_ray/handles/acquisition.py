@@ -5,9 +5,9 @@ from contextlib import closing, contextmanager, suppress
 from typing import Any, ClassVar, Literal, NamedTuple, Self
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.lending import lent_variables
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.response import Response
+from paxos_ray.client.steps import lent_variables
 from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH

@@ -13,7 +13,7 @@ from functools import wraps
 from inspect import Parameter
 from typing import Any, Literal, TypedDict, cast
 
-from paxos_ray.client.reads.read_batches import Consistency
+from paxos_ray.client.read_batches import Consistency
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.values.checks import Duration
 

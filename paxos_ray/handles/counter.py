@@ -4,8 +4,8 @@ from collections.abc import Callable
 from typing import Any
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.lending import lenders
 from paxos_ray.client.response import Response
+from paxos_ray.client.steps import lenders
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
 from paxos_ray.machines import FIRST, Operation

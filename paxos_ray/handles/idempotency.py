@@ -7,9 +7,9 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Concatenate, Final, NamedTuple
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.lending import lenders, lent_variables
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step as current_step
+from paxos_ray.client.steps import lenders, lent_variables
 from paxos_ray.machines import Operation
 from paxos_ray.machines.actors.schema.holders import holder_in, with_holder
 from paxos_ray.machines.actors.schema.turn_keys import WAITS

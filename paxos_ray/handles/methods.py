@@ -20,13 +20,12 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.encodable import check_sizes
 from paxos_ray.client.flow_control import weigh
 from paxos_ray.client.interfaces import ArgumentFailed, References
-from paxos_ray.client.lending import lenders, lent_variables
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.outages import timed_out
-from paxos_ray.client.reads.read_batches import Consistency, check_consistency
+from paxos_ray.client.read_batches import Consistency, check_consistency
 from paxos_ray.client.repeats import is_repeating, repeats, warn_of_repeat
 from paxos_ray.client.response import Response
-from paxos_ray.client.steps import task_origin
+from paxos_ray.client.steps import lenders, lent_variables, task_origin
 from paxos_ray.handles.call_options import CallOptions, with_keywords
 from paxos_ray.handles.grants import GrantCall, affects_grant
 from paxos_ray.handles.idempotency import (

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandId
-from paxos_ray.client.reads.read_batches import Consistency
+from paxos_ray.client.read_batches import Consistency
 from paxos_ray.client.response import Response
 from paxos_ray.handles.typed import CheckedResponse, UnreadableValue, after
 from paxos_ray.machines.operations import Operation

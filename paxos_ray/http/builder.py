@@ -4,10 +4,12 @@ import inspect
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
+from itertools import count
 from typing import Annotated, Any, Final, cast
 from uuid import UUID
 
 from fastapi import APIRouter, Body, Depends, Header, Query, Request, Response
+from fastapi.datastructures import Default
 from fastapi.exceptions import RequestValidationError
 from fastapi.routing import APIRoute
 from pydantic import Field, TypeAdapter, ValidationError, create_model
@@ -15,17 +17,14 @@ from pydantic import Field, TypeAdapter, ValidationError, create_model
 from paxos_ray import Actors, InvalidArgument, TimedOut
 from paxos_ray.http.actions import Action, Kind
 from paxos_ray.http.bodies import JsonRequest
-from paxos_ray.http.dependencies import DeferredResponse, OpenDependencies
 from paxos_ray.http.endpoints import KEY_LIFETIME, MAX_WAIT_S, Cancellation, Exchange, Started
-from paxos_ray.http.markers import reject_markers
-from paxos_ray.http.operations import Names, remove_title
-from paxos_ray.http.paths import escaped
-from paxos_ray.http.routes import LegacyRouteName, UnknownRoute
+from paxos_ray.http.problems import MEDIA_TYPE, Problem
+from paxos_ray.http.routes import LegacyRouteName, UnknownRoute, escaped
 from paxos_ray.http.runs import EVENT_ID, Event, Runs
 from paxos_ray.http.shapes import Shape
-from paxos_ray.http.signatures import ResultType, Signature, adapter_of
+from paxos_ray.http.signatures import ResultType, Signature, adapter_of, reject_markers
 from paxos_ray.http.tenant_keys import TenantKeys, with_integer_keys
-from paxos_ray.http.waiting import EventStream
+from paxos_ray.http.waiting import DeferredResponse, EventStream, OpenDependencies
 from paxos_ray.island.group_room import GroupRoom
 
 FindGroup = Callable[[], Awaitable[Actors[Any]]]
@@ -45,6 +44,64 @@ _KEY_HEADER: Final = {
     "description": f"For {KEY_LIFETIME.days} days, a retry with the same key has no effect.",
     "schema": {"type": "string", "minLength": 1, "maxLength": 255},
 }
+
+
+class _ProblemContent(dict[str, Any]):
+    """A content mapping that redirects FastAPI's entry to the problem media type.
+
+    FastAPI adds the reference to a `model` under the media type of the route's success response.
+    Only FastAPI knows that reference, because the application may define another model with the
+    same name.
+    """
+
+    def setdefault(self, key: str, default: Any = None, /) -> Any:
+        """Ignore `key` and use the problem media type instead."""
+        return super().setdefault(MEDIA_TYPE, default)
+
+
+ERRORS: Final[dict[int | str, dict[str, Any]]] = {
+    statuses: {"model": Problem, "content": _ProblemContent()} for statuses in ("4XX", "5XX")
+}
+"""The `responses` of all routes."""
+
+
+def remove_title(arguments: Any) -> None:
+    """Remove the title from the schema of a method's arguments.
+
+    Client generators prefer the title, which a method in another group may share. Without it, they
+    use FastAPI's unique name for the type.
+    """
+    arguments.__pydantic_config__["json_schema_extra"] = lambda schema: schema.pop("title", None)
+
+
+class Names:
+    """Gives a router's routes unique names, from which applications can derive IDs."""
+
+    def __init__(self) -> None:
+        self._taken: set[str] = set()
+
+    def options(self, kind: str, name: str | None, verb: str) -> dict[str, Any]:
+        """Return the `add_api_route` options for the given action."""
+        title = f"{kind} {name}" if name else kind
+        words = f"get {name}" if name and verb == "GET" else title
+        first = re.sub(r"\W+", "_", words.replace("*", "any"))
+        numbered = (first if number == 1 else f"{first}_{number}" for number in count(1))
+        unique = next(each for each in numbered if each not in self._taken)
+        self._taken.add(unique)
+        return {
+            "name": unique,
+            "summary": title.replace("_", " ").title(),
+            # `Default` lets the application's own function take precedence.
+            "generate_unique_id_function": Default(partial(_default_id, title, verb)),
+        }
+
+
+def _default_id(title: str, verb: str, route: APIRoute) -> str:
+    """Return an operation's default ID.
+
+    Generated clients use these IDs as function names, so they must not change.
+    """
+    return re.sub(r"\W", "_", f"{title}{route.path_format}_{verb.lower()}")
 
 
 class Builder:

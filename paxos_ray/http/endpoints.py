@@ -16,12 +16,11 @@ import paxos_ray
 from paxos_ray import Actors, Run, RunStatus
 from paxos_ray.http.actions import Action
 from paxos_ray.http.bodies import JsonRequest
-from paxos_ray.http.dependencies import DeferredResponse
-from paxos_ray.http.paths import url_of_run
+from paxos_ray.http.routes import url_of_run
 from paxos_ray.http.runs import Runs, end_id
 from paxos_ray.http.shapes import Shape
 from paxos_ray.http.signatures import ResultType, Signature
-from paxos_ray.http.waiting import EventStream, while_connected, within
+from paxos_ray.http.waiting import DeferredResponse, EventStream, while_connected, within
 from paxos_ray.island.group_room import GroupRoom
 
 KEY_LIFETIME: Final = timedelta(days=4)

@@ -1,6 +1,11 @@
-"""What clients see of a run: its status, and its output as server-sent events."""
+"""What clients see of a run: its status, and its output as server-sent events.
+
+The status includes the run's progress only in a form that is safe to show to clients.
+"""
 
 import json
+import re
+from ast import literal_eval
 from collections.abc import AsyncGenerator, Mapping
 from datetime import datetime
 from typing import Any, Final, Literal, NamedTuple, Union
@@ -8,7 +13,7 @@ from typing import Any, Final, Literal, NamedTuple, Union
 from pydantic import BaseModel, Field
 
 import paxos_ray
-from paxos_ray import Run, RunFollower, RunStatus
+from paxos_ray import Run, RunFollower, RunOutput, RunStatus
 from paxos_ray.http.problems import (
     Errors,
     NotJson,
@@ -17,7 +22,6 @@ from paxos_ray.http.problems import (
     problem_of,
     problem_of_run,
 )
-from paxos_ray.http.progress import Wait, latest_output, waits_of
 from paxos_ray.http.signatures import Signature, plain
 from paxos_ray.http.tenant_keys import TenantKeys
 from paxos_ray.http.waiting import within
@@ -29,6 +33,80 @@ EVENT_ID: Final = r"^[0-9]{1,18}(-[a-z]+)?$"
 """The pattern for event IDs: an offset, plus the run's state in the `end` event."""
 
 RECONNECT: Final = b"retry: 1000\n\n"
+
+# The island stores what a run is waiting for only as text meant for operators. That text can quote
+# errors, labels and other tenants' keys, so clients see only the names that these patterns match.
+_STRING: Final = r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*\""""
+_SIGNAL: Final = re.compile(rf"the (signal|request) ({_STRING})(?:, )?")
+_NAME: Final = r"([\w.:/<>-]+)(?=$|,| ''| at the actor )"  # matched after blanking quoted strings
+_STEPS: Final = re.compile(rf"(?:the step|the next attempt at) (?:{_NAME})?|[0-9,]+ steps ")
+
+
+class Wait(BaseModel):
+    """Something that a run is waiting for."""
+
+    kind: Literal["signal", "request", "step", "timer", "limit", "actor"] = Field(
+        description="`actor` means that the run is queued behind its actor's earlier calls or runs."
+    )
+    name: str | None = Field(
+        description="The name of the signal, the request, the only step, or the next step to retry."
+    )
+
+
+def waits_of(status: RunStatus) -> list[Wait]:
+    """Return what a run is waiting for, including at most three signals and requests."""
+    text = status.waits_for or ""
+    if status.state == "queued":
+        return [Wait(kind="limit" if text.startswith("the limit ") else "actor", name=None)]
+    waits = []
+    while signal := _SIGNAL.match(text):
+        kind, name = signal.groups()
+        waits.append(Wait.model_validate({"kind": kind, "name": literal_eval(name)}))
+        text = text[signal.end() :]
+    text, _, _ = re.sub(_STRING, "''", text).partition("; ")
+    if steps := _STEPS.match(text):
+        waits.append(Wait(kind="step", name=steps[1]))
+        if " for the limit " in text:
+            waits.append(Wait(kind="limit", name=None))
+    if text.endswith("a timer"):
+        waits.append(Wait(kind="timer", name=None))
+    return waits
+
+
+async def latest_output(run: Run[Any], status: RunStatus) -> Any:
+    """Return `status.latest_output` as a follower would receive it.
+
+    The status itself contains placeholders instead of class instances. If it reports an output,
+    that output is near the end of the stream, so search backward.
+    """
+    end = 0 if status.latest_output is None else status.outputs
+    count = 1
+    reset_steps = set()
+    while end > 0:
+        start = max(end - count, 0)
+        for output in reversed(await _outputs_between(run, start, end)):
+            if output.is_reset:
+                reset_steps.add(output.step)
+            elif output.step not in reset_steps:
+                return output.value
+        end = start
+        count *= 4
+    return None
+
+
+async def _outputs_between(run: Run[Any], start: int, end: int) -> list[RunOutput]:
+    follower = run.follow(start)
+    outputs = []
+    while (offset := follower.offset) < end:
+        try:
+            outputs.append(await anext(follower))
+        except StopAsyncIteration:  # another run has since reused the ID
+            break
+        except Exception:
+            if follower.offset == offset:
+                raise
+            outputs.append(RunOutput(follower.offset, None))  # this process cannot load it
+    return outputs
 
 
 class Status[R](BaseModel):

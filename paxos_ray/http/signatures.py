@@ -1,22 +1,35 @@
 """Derives the JSON types of a method's arguments and result from its annotations."""
 
+import dataclasses
 import inspect
 import json
+import typing
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Annotated, Any, NotRequired, TypedDict, cast, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    NotRequired,
+    TypedDict,
+    cast,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
+from fastapi import params
 from fastapi.exceptions import RequestValidationError
 from pydantic import AliasChoices, ConfigDict, Field, PydanticUserError, TypeAdapter
 from pydantic.fields import FieldInfo
 
 from paxos_ray import InvalidArgument, InvalidClass, RateGrant
-from paxos_ray.http.markers import reject_markers
 from paxos_ray.http.problems import NotJson
-from paxos_ray.http.shapes import Shape
+from paxos_ray.http.shapes import Shape, declarations_of, is_alias, resolved
 from paxos_ray.http.tenant_keys import TenantKeys, is_blank
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.pickling.stripped_classes import repair_classes_in
+
+_MARKERS = params.Depends, params.Header, params.Cookie, params.Path
 
 
 class Signature:
@@ -153,3 +166,47 @@ def encoded(
 def plain(value: Any, keys: TenantKeys | None = None) -> Any:
     """Convert an unannotated value to plain JSON types. Raises `NotJson`."""
     return json.loads(encoded(value) if keys is None else encoded(value, shown=keys.removed))
+
+
+def reject_markers(subject: str, *declarations: Any) -> None:
+    """Raise `InvalidArgument` if these annotations or defaults contain a marker at any depth.
+
+    Rejects FastAPI's markers for values that come from outside a request's body.
+
+    The router reads every value from the body, so a client could set a marked one to anything, such
+    as another user's name.
+    """
+    pending = list(declarations)
+    seen: dict[int, Any] = {}  # types may be recursive or unhashable
+    while pending:
+        found = pending.pop()
+        if isinstance(found, _MARKERS):
+            raise InvalidArgument(
+                f"{subject} is marked with {type(found).__name__}, or contains a field that is. "
+                "The router reads all values from the body, so a client could set it. Supply the "
+                "value in a route of your own instead"
+            )
+        if id(found) not in seen:
+            seen[id(found)] = found
+            pending += _parts(found)
+
+
+def _parts(found: Any) -> Iterable[Any]:
+    if (origin := get_origin(found)) is not None:
+        return origin, *get_args(found)
+    if is_alias(found):
+        return [resolved(found.__value__, found)]
+    match found:
+        case type():
+            return declarations_of(found)
+        case FieldInfo():
+            return found.annotation, found.default, *found.metadata
+        case dataclasses.Field():
+            return [found.default]
+        case dataclasses.InitVar():
+            return [found.type]
+        case typing.NewType():
+            return [found.__supertype__]
+        case typing.TypeVar():
+            return found.__bound__, found.__default__, *found.__constraints__
+    return ()

@@ -20,8 +20,8 @@ from paxos_ray.island.ray_cluster import TaskFailed, start
 from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.values.checks import native
 from paxos_ray.retry import Deadline
+from paxos_ray.storage.disk_space import CONTAINER, IN_CONTAINER, MEMORY, is_shared
 from paxos_ray.storage.file import SUFFIX
-from paxos_ray.storage.filesystems import CONTAINER, IN_CONTAINER, MEMORY, is_shared
 from paxos_ray.storage.inventory import NodeDirectory
 from paxos_ray.storage.locations import make_directory
 from paxos_ray.transport.older_releases import citizens_of, refuse_older_citizens

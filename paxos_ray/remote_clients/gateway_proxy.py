@@ -13,8 +13,7 @@ from math import inf
 from typing import Any, NamedTuple, override
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.event_loop import in_thread
-from paxos_ray.client.forks import delaying_forks
+from paxos_ray.client.event_loop import delaying_forks, in_thread
 from paxos_ray.client.home import IslandId
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.durable.runtime.ray_parent import is_ray_connected

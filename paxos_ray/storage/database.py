@@ -14,6 +14,8 @@ from weakref import WeakKeyDictionary
 import apsw
 import apsw.sqlite_extra
 
+from paxos_ray.machines.values.reprs import byte_size
+from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.system.fork_safety import module_lock, temporary_change
 from paxos_ray.system.resources import never_free
 from paxos_ray.wire.errors import StorageError
@@ -26,6 +28,9 @@ _FLAGS: Final = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_URI
 _defaults_lock = module_lock(globals(), "_defaults_lock", threading.RLock)
 _paths: Final = WeakKeyDictionary[apsw.Connection, Path]()
 _inherited: Final[dict[apsw.Connection, Path]] = {}  # connections inherited across a fork
+
+_MAX_IN_MEMORY_BYTES = 64 << 20  # a larger copy goes to an unnamed temporary file
+_NO_SPACE_CODES = apsw.SQLITE_FULL, apsw.SQLITE_IOERR_WRITE, apsw.SQLITE_IOERR_GETTEMPPATH
 
 
 def connect(
@@ -131,3 +136,33 @@ def _open_without_hooks(name: str, vfs: str) -> apsw.Connection:
             if hooks:
                 apsw.connection_hooks = []
             return apsw.Connection(name, _FLAGS, vfs)
+
+
+def vacuum(db: apsw.Connection, path: Path, max_bytes: int) -> str | None:
+    """Rebuild the file unless it contains more than `max_bytes` of live data.
+
+    Rebuilds an SQLite file that an earlier release wrote without `secure_delete`.
+
+    Such a file keeps deleted rows both in its free pages and in the unused parts of its other
+    pages. Only a `VACUUM` reaches both. It is a single transaction, so a crash leaves the file
+    intact.
+
+    The old pages remain until the write-ahead log is truncated. If the file was not rebuilt, return
+    the reason.
+    """
+    size = used_bytes_in(db)
+    if size > max_bytes:
+        return f"it is too large to rebuild while it is in use ({byte_size(size)})"
+    no_space = f"rebuilding it needs {byte_size(2 * size)} of free disk and temporary space"
+    if usable_bytes(path) < 2 * size:
+        return no_space
+    db.execute(f"PRAGMA temp_store = {'MEMORY' if size <= _MAX_IN_MEMORY_BYTES else 'FILE'}")
+    try:
+        db.execute("VACUUM")
+    except apsw.InterruptError:
+        return "rebuilding it was cancelled"
+    except apsw.Error as error:
+        if getattr(error, "extendedresult", None) in _NO_SPACE_CODES:
+            return no_space
+        raise
+    return None

@@ -1,4 +1,7 @@
-"""How much can be written to a disk before it counts as full, and whether it accepts writes."""
+"""A disk's space, whether it accepts writes, and whether its filesystem is volatile or shared.
+
+The usable space is how much can be written before the disk counts as full.
+"""
 
 import os
 import shutil
@@ -6,7 +9,7 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from paxos_ray.system.files import sync_open_file
+from paxos_ray.system.files import mounts, sync_open_file
 
 RESERVE_BYTES = 128 << 20
 """The free space below which a disk counts as full.
@@ -19,6 +22,20 @@ TRIAL_BYTES = 1 << 20
 """How much `write_problem` writes. A citizen's write-ahead log alone grows to about this size."""
 
 _SPARE_INODES = 50
+
+MEMORY = ("tmpfs", "ramfs")
+"""Filesystem types whose contents are lost on reboot."""
+
+CONTAINER = ("overlay", "aufs", "fuse.fuse-overlayfs", "fuse-overlayfs")
+"""Filesystem types that belong to a container and are deleted with it."""
+
+IN_CONTAINER = "the files will be deleted with their container"
+"""The start of the warning about a container filesystem."""
+
+_SHARED = (
+    *("nfs", "cifs", "smb", "ceph", "gluster", "lustre", "gpfs", "9p", "afs"),
+    *("beegfs", "wekafs", "panfs", "fuse"),
+)
 
 
 class DiskState(NamedTuple):
@@ -107,3 +124,26 @@ def probe_disk(directory: str, with_margin: bool) -> tuple[int, int, str]:
 def _nearest_existing(directory: str) -> Path:
     path = Path(directory)
     return next(each for each in (path, *path.parents) if os.path.exists(each))
+
+
+def is_shared(kind: str) -> bool:
+    """Return whether multiple machines can mount one filesystem of this type."""
+    return kind.startswith(_SHARED) and kind not in CONTAINER
+
+
+def filesystem_of(path: str | Path) -> tuple[str, str]:
+    """Return the type and source of a directory's filesystem.
+
+    The directory does not have to exist yet. Both strings are empty if unknown.
+    """
+    real_path = os.path.realpath(path)
+    best, result = "", ("", "")
+    try:
+        mounted = mounts()
+    except OSError:
+        return result
+    for source, mount, kind in mounted:
+        inside = real_path == mount or real_path.startswith(mount.rstrip("/") + "/")
+        if inside and len(mount) >= len(best):
+            best, result = mount, (kind, source)
+    return result

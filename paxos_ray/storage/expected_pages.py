@@ -4,7 +4,7 @@ Such a page is intact but stale, so the checksum inside it is valid. A second ch
 is therefore kept outside the page, in memory and in the `-sums` file. Reading pages back after a
 write would not be enough, because the operating system or the drive can answer from a cache.
 
-A read that callers depend on uses `checking_vfs`, which compares each page as SQLite reads it. A
+A read that callers depend on uses `CheckingVfs`, which compares each page as SQLite reads it. A
 transaction does not, because it would wait for the GIL several times per page. Instead, it compares
 the pages that it replaces before it commits, so that it never gives stale content a new checksum.
 """
@@ -14,17 +14,18 @@ import threading
 from array import array
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from itertools import count
 from pathlib import Path
 from typing import Final
 from zlib import crc32
 
 import apsw
 
-from paxos_ray.storage.database import rows_of, value_of
+from paxos_ray.storage.database import SUMMING_VFS, rows_of, value_of
 from paxos_ray.storage.file import Damaged
 from paxos_ray.storage.page_source import PAGE_BYTES
 from paxos_ray.storage.page_sums import RESERVE_OFFSET
-from paxos_ray.storage.wal import frames_in
+from paxos_ray.storage.wal import FRAME_HEADER_BYTES, frames_in, split_frame
 from paxos_ray.system import PROC
 from paxos_ray.system.files import sync_to_disk
 
@@ -41,6 +42,8 @@ _HEADER_BYTES: Final = 5
 _READ_BYTES: Final = 256 * PAGE_BYTES
 
 type _Frame = tuple[int, int]  # the index and checksum of a page in the write-ahead log
+
+_numbers: Final = count()
 
 
 class StalePage(Damaged):
@@ -239,3 +242,67 @@ def _is_utf8(path: Path) -> bool:
 
 def _header(content: bytes) -> bytes:
     return bytes([FORMAT]) + crc32(content).to_bytes(4)
+
+
+class CheckingVfs(apsw.VFS):
+    """An SQLite file system (VFS) that compares each page it reads with `ExpectedPages`.
+
+    Raises `StalePage` from the statements of connections that are opened with its `name`.
+
+    It serves only the database at `expected.vfs_path`, and `descriptor` is its open file.
+    """
+
+    def __init__(self, expected: ExpectedPages, descriptor: int) -> None:
+        self.name = f"paxos-ray-{next(_numbers)}"
+        self.expected = expected
+        self.descriptor = descriptor
+        super().__init__(self.name, SUMMING_VFS)
+
+    def xFullPathname(self, name: str) -> str:  # noqa: N802
+        """Keep `ExpectedPages.vfs_path` as it is."""
+        return name
+
+    def xOpen(self, name: str | apsw.URIFilename | None, flags: list[int]) -> apsw.VFSFile:  # noqa: N802
+        """Open the database, its write-ahead log or a temporary file."""
+        if flags[0] & apsw.SQLITE_OPEN_MAIN_DB:
+            return _MainFile(self, name, flags)
+        if flags[0] & apsw.SQLITE_OPEN_WAL:
+            return _WalFile(self, name, flags)
+        return apsw.VFSFile(SUMMING_VFS, name, flags)
+
+
+class _CheckedFile(apsw.VFSFile):
+    def __init__(
+        self, vfs: CheckingVfs, name: str | apsw.URIFilename | None, flags: list[int]
+    ) -> None:
+        super().__init__(SUMMING_VFS, name, flags)
+        self._expected = vfs.expected
+        self._descriptor = vfs.descriptor
+
+
+class _MainFile(_CheckedFile):
+    def xRead(self, amount: int, offset: int) -> bytes:  # noqa: N802
+        page, start = divmod(offset, PAGE_BYTES)
+        # SQLite reads the first page even if the write-ahead log has a later one. It has no rows.
+        if not page or not self._expected.is_known(page):
+            return super().xRead(amount, offset)
+        with suppress(OSError):
+            # Unlike the inherited method, this lets other threads run while the disk is busy.
+            content = os.pread(self._descriptor, PAGE_BYTES, offset - start)
+            if self._expected.matches(page, content):
+                return content[start : start + amount]
+        content = super().xRead(PAGE_BYTES, offset - start)  # raises for any other kind of damage
+        if not self._expected.matches(page, content):
+            raise self._expected.stale_page()
+        return content[start : start + amount]
+
+
+class _WalFile(_CheckedFile):
+    def xRead(self, amount: int, offset: int) -> bytes:  # noqa: N802
+        if amount != PAGE_BYTES:  # recovery, which verifies the log's own checksums
+            return super().xRead(amount, offset)
+        frame = super().xRead(FRAME_HEADER_BYTES + amount, offset - FRAME_HEADER_BYTES)
+        page, content = split_frame(frame)
+        if page < 0 or not self._expected.matches(page, content):
+            raise self._expected.stale_page()
+        return content

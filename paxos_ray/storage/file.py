@@ -22,11 +22,10 @@ from paxos_ray.core.message_checks import is_ballot, is_position
 from paxos_ray.core.messages import Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 from paxos_ray.storage.applied import describe_lost_end
-from paxos_ray.storage.database import close, connect, rows_of, value_of
+from paxos_ray.storage.database import close, connect, rows_of, vacuum, value_of
 from paxos_ray.storage.journal import DiskChange
 from paxos_ray.storage.large_values import delete_values
 from paxos_ray.storage.locations import make_directory
-from paxos_ray.storage.log_edits import LogEdits
 from paxos_ray.storage.page_sums import (
     WRONG_HEADER,
     WRONG_PAGE,
@@ -41,12 +40,12 @@ from paxos_ray.storage.tables import (
     WITH_CHECKSUMS,
     WITH_PAGE_SUMS,
     Checkpoint,
+    LogEdits,
     Vote,
     entry_in,
     has_tables_of,
     with_checksum,
 )
-from paxos_ray.storage.vacuum import vacuum
 from paxos_ray.storage.wal import SPARE, WalGuard, rewrite_wal
 from paxos_ray.system.files import sync_to_disk
 from paxos_ray.wire.codec import VERSION, seal, unseal

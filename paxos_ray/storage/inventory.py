@@ -10,8 +10,8 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import can_elect
 from paxos_ray.released_names import keep_names
+from paxos_ray.storage.disk_space import filesystem_of
 from paxos_ray.storage.file import SUFFIX, USED, CitizenFile, FileSummary, size_on_disk
-from paxos_ray.storage.filesystems import filesystem_of
 from paxos_ray.storage.locations import make_directory
 from paxos_ray.storage.owner import owner_problem
 from paxos_ray.storage.pairing import check_pair, state_path

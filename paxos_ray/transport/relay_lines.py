@@ -140,7 +140,7 @@ class RelayLines:
                 await asyncio.sleep(backoff.next_s())
 
     def report_session(self, session: Position | None) -> None:
-        """Have the current relay, and no other, watch this session. See `dead_clients`."""
+        """Have the current relay, and no other, watch this session. See `DeadClients`."""
         tree = process_tree()
         if tree is None:
             return

@@ -5,9 +5,9 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from paxos_ray.chaos import client, client_pool
+from paxos_ray.chaos import client
 from paxos_ray.chaos.checks import CallHistory
-from paxos_ray.chaos.client_pool import ClientPool
+from paxos_ray.chaos.client import ClientPool
 from paxos_ray.chaos.random_calls import Load
 from paxos_ray.wire.errors import TimedOut
 from paxos_ray.wire.signing import Credentials, credentials_of
@@ -72,9 +72,9 @@ class FakeCluster:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     fake = FakeCluster()
-    monkeypatch.setattr(client_pool.Ledger, "open", lambda: fake.ledger)
-    monkeypatch.setattr(client_pool, "nodes", fake.nodes)
-    monkeypatch.setattr(client_pool, "start", fake.start)
+    monkeypatch.setattr(client.Ledger, "open", lambda: fake.ledger)
+    monkeypatch.setattr(client, "nodes", fake.nodes)
+    monkeypatch.setattr(client, "start", fake.start)
     return fake
 
 

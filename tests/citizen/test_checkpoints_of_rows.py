@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from paxos_ray import StorageError
-from paxos_ray.citizen import changed_rows, state_file
+from paxos_ray.citizen import pending_checkpoint, state_file
 from paxos_ray.machines import Replica
 from paxos_ray.storage.database import connect
 from paxos_ray.storage.disk import Disk
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 def test_entries_wait_at_the_change_limit_and_all_get_a_response(voter, monkeypatch):
     bound = 100_000
-    monkeypatch.setattr(changed_rows, "MIN_WAIT_BYTES", bound)
+    monkeypatch.setattr(pending_checkpoint, "MIN_WAIT_BYTES", bound)
     voter.convert()
     del voter.persistence.checkpoint_if_due
     with voter.held_up():
@@ -107,7 +107,7 @@ def test_a_conversion_that_was_killed_starts_over(voter, monkeypatch, step):
 
 
 def test_a_conversion_that_fills_the_disk_leaves_the_old_file_usable(voter, monkeypatch):
-    monkeypatch.setattr(changed_rows, "_NO_ROOM_PAUSE_S", 0)
+    monkeypatch.setattr(pending_checkpoint, "_NO_ROOM_PAUSE_S", 0)
     whole = voter.endpoints.save()
     voter.add_keys()
     before = voter.digest()

@@ -2,7 +2,7 @@
 
 from itertools import count
 
-from paxos_ray.citizen.quota_watch import QuotaWatch
+from paxos_ray.citizen.maintenance import QuotaWatch
 from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.operations import encode_full
 from tests.machines.replica.quotas import LIMIT, Notes, call, new_shop

@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos_ray.citizen.scrubbing.files import Blocked, FileScrub, Superseded
+from paxos_ray.citizen.scrub_steps import Blocked, FileScrub, Superseded
 from paxos_ray.core import Position
 from paxos_ray.machines.stored.file_rows import Checked
 from paxos_ray.storage.page_source import PageRequest

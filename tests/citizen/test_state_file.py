@@ -9,7 +9,13 @@ from types import SimpleNamespace
 import pytest
 
 from paxos_ray import StorageError, TimedOut
-from paxos_ray.citizen import changed_rows, incoming_copy, persistence, state_file, state_garbage
+from paxos_ray.citizen import (
+    incoming_copy,
+    pending_checkpoint,
+    persistence,
+    state_file,
+    state_garbage,
+)
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
@@ -120,7 +126,7 @@ def test_a_checkpoint_without_space_is_not_repeated_immediately(
     assert founder.save()
     founder.add_keys()
     monkeypatch.setattr(state_file, "usable_bytes", lambda _: -1)
-    monkeypatch.setattr(changed_rows, "_NO_ROOM_PAUSE_S", DAY_MS)
+    monkeypatch.setattr(pending_checkpoint, "_NO_ROOM_PAUSE_S", DAY_MS)
     assert not founder.save()
     monkeypatch.setattr(persistence.Disk, "is_due", True)  # as it is with a long log
     monkeypatch.setattr(founder.persistence, "_try_checkpoint", lambda: None)
@@ -134,7 +140,7 @@ def test_the_file_of_an_interrupted_conversion_leaves_space_for_the_next(
     capacity = 2 * founder.replica.table_bytes
     path = founder.state_file.path
     path.write_bytes(bytes(capacity // 2))
-    monkeypatch.setattr(changed_rows, "usable_bytes", lambda _: capacity - size_on_disk(path))
+    monkeypatch.setattr(pending_checkpoint, "usable_bytes", lambda _: capacity - size_on_disk(path))
     assert founder.save()
     assert founder.replica.is_in_file
 
@@ -158,7 +164,7 @@ def test_entries_that_have_waited_for_a_checkpoint_are_applied_in_steps(
     before = founder.replica.applied
     with monkeypatch.context() as patch:
         patch.setattr(founder.persistence, "_is_checkpointing", True)
-        patch.setattr(changed_rows.ChangedRows, "are_too_many", lambda *_: True)
+        patch.setattr(pending_checkpoint.ChangedRows, "are_too_many", lambda *_: True)
         for _ in range(8):
             founder.call(("counter", "increment", (bytes(600_000),)))
     assert founder.replica.applied == before
@@ -276,10 +282,10 @@ def test_a_checkpoint_counts_its_steps_and_learns_whether_entries_wait(
 
 def test_a_checkpoint_is_due_after_much_was_removed(monkeypatch: pytest.MonkeyPatch) -> None:
     """That is a small change, but until it is written, each copy of the file has all those rows."""
-    monkeypatch.setattr(changed_rows, "_SIZE_CHECK_INTERVAL_S", 0.0)
+    monkeypatch.setattr(pending_checkpoint, "_SIZE_CHECK_INTERVAL_S", 0.0)
     disk = SimpleNamespace(log_weight=0, due_weight=0, is_due=False)
     replica = SimpleNamespace(is_in_file=True, stored=None, applied=0)
-    changes = changed_rows.ChangedRows(disk, cache_bytes=64 << 20)
+    changes = pending_checkpoint.ChangedRows(disk, cache_bytes=64 << 20)
     for mib, is_due in ((100, False), (90, False), (80, True)):
         replica.table_bytes = mib << 20
         replica.applied += 1
@@ -295,7 +301,7 @@ def test_a_checkpoint_is_due_by_the_time_of_its_replay(
     changes = founder.persistence._changed_rows
     changes.limit_bytes = 1 << 30
     founder.persistence.disk._due_weight = 30_000
-    monkeypatch.setattr(changed_rows, "MAX_REPLAY_S", 0.0)
+    monkeypatch.setattr(pending_checkpoint, "MAX_REPLAY_S", 0.0)
     founder.add_keys(1)
     assert not changes.are_due(founder.replica), "the head outweighs these changes"
     founder.add_keys(300)
@@ -307,7 +313,7 @@ def test_a_checkpoint_is_due_by_the_time_of_its_replay(
 def test_a_multi_step_checkpoint_has_bounded_space_for_new_changes() -> None:
     disk = SimpleNamespace(log_weight=0, due_weight=0)
     replica = SimpleNamespace(is_in_file=True, stored=None, table_bytes=0)
-    changes = changed_rows.ChangedRows(disk, cache_bytes=64 << 20)
+    changes = pending_checkpoint.ChangedRows(disk, cache_bytes=64 << 20)
     changes.begin(replica)
     for steps, mib, must_wait in ((0, 40, True), (2_000, 100, False), (10**6, 130, True)):
         changes.steps, disk.log_weight = steps, mib << 20

@@ -29,7 +29,7 @@ def program(
     monkeypatch.setattr("paxos_ray.cli.cluster.last_used", None)
     monkeypatch.setattr("paxos_ray.cli.secret._candidates", [])
     if not request.node.get_closest_marker("ray"):  # others may run on this machine
-        monkeypatch.setattr("paxos_ray.cli.local_clusters.clusters", dict)
+        monkeypatch.setattr("paxos_ray.cli.cluster.local_clusters", dict)
 
     return lambda *arguments: run_captured(main, arguments, capsys)
 

@@ -11,7 +11,7 @@ import pytest
 import paxos_ray
 from paxos_ray import Island
 from paxos_ray.cli.commands import islands, recovery
-from paxos_ray.cli.option_groups import expanded
+from paxos_ray.cli.commands.registration import expanded
 
 
 @pytest.mark.slow

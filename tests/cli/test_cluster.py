@@ -82,7 +82,7 @@ def test_with_several_clusters_the_user_must_choose(
     program: Any, monkeypatch: pytest.MonkeyPatch, arguments: list[str], address: tuple[str, ...]
 ) -> None:
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
-    monkeypatch.setattr("paxos_ray.cli.local_clusters.clusters", lambda: TWO)
+    monkeypatch.setattr("paxos_ray.cli.cluster.local_clusters", lambda: TWO)
     ran = program(*arguments, *address)
     assert (ran.code, ran.out) == (3, "")
     assert ran.err.startswith("paxos-ray: 2 Ray clusters are running on this machine: choose one")
@@ -110,7 +110,7 @@ def test_the_given_cluster_is_chosen_with_its_authentication_mode(
 ) -> None:
     environment = {} if variable is None else {"RAY_ADDRESS": variable}
     monkeypatch.setattr("os.environ", environment)
-    monkeypatch.setattr("paxos_ray.cli.local_clusters.clusters", lambda: TWO)
+    monkeypatch.setattr("paxos_ray.cli.cluster.local_clusters", lambda: TWO)
     assert cluster._choose(address) == chosen
     assert environment.get("RAY_AUTH_MODE") == ("token" if token else None)
 
@@ -128,7 +128,7 @@ def test_launch_uses_the_cluster_that_all_commands_use(
     monkeypatch: pytest.MonkeyPatch, local: dict[str, bool], address: str | None, available: bool
 ) -> None:
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
-    monkeypatch.setattr("paxos_ray.cli.local_clusters.clusters", lambda: local)
+    monkeypatch.setattr("paxos_ray.cli.cluster.local_clusters", lambda: local)
     assert cluster.is_available(address) == available
 
 

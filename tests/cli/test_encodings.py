@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.cli.demo import command
-from paxos_ray.cli.demo.text import words
+from paxos_ray.cli.commands import demo
+from paxos_ray.cli.commands.word_count import words
 from paxos_ray.cli.encodings import read_text
 
 TEXT = """Il était une fois une très petite fille qui aimait le café au lait.
@@ -94,7 +94,7 @@ def test_the_demo_reports_a_guessed_encoding(
 ) -> None:
     file = tmp_path / "text"
     file.write_bytes(TEXT.encode("latin-1"))
-    (read,) = command._read([file], None)
+    (read,) = demo._read([file], None)
     assert Counter(words(read)) == EXPECTED
     assert f"{file} is not marked as Unicode and is read as cp1252" in capsys.readouterr().err
 

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 import paxos_ray
-from paxos_ray.cli import cluster, local_clusters
+from paxos_ray.cli import cluster
 
 pytestmark = pytest.mark.slow
 
@@ -63,7 +63,7 @@ def test_starting_a_cluster_despite_auto_warns(program, monkeypatch, command, ad
         raise paxos_ray.NoCluster("not in this test")
 
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
-    monkeypatch.setattr(local_clusters, "clusters", dict)
+    monkeypatch.setattr(cluster, "local_clusters", dict)
     monkeypatch.setattr(cluster, "embedded", start_cluster)
     ran = program(*command.split(), *address.split())
     assert "not in this test" in ran.err

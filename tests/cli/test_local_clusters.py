@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from paxos_ray import system
-from paxos_ray.cli.local_clusters import clusters
+from paxos_ray.cli.cluster import local_clusters
 from tests.support.without_linux import hide_linux
 
 
@@ -42,7 +42,11 @@ def test_each_cluster_with_a_node_here(processes: Path) -> None:
     add(processes, "16", "/My Files/ray/raylet", "10.0.0.5:6379")
     add(processes, "17", "/bin/sh -c /ray/raylet", "10.0.0.6:6379")
     (processes / "15").mkdir()  # a process that is ending
-    assert clusters() == {"10.0.0.1:6379": False, "10.0.0.2:6379": True, "10.0.0.5:6379": False}
+    assert local_clusters() == {
+        "10.0.0.1:6379": False,
+        "10.0.0.2:6379": True,
+        "10.0.0.5:6379": False,
+    }
 
 
 def test_a_process_of_another_user_counts(processes: Path) -> None:
@@ -50,12 +54,12 @@ def test_a_process_of_another_user_counts(processes: Path) -> None:
     add(processes, "10", "/ray/raylet", "10.0.0.2:6379", "token")
     (processes / "10" / "ns" / "net").unlink()
     (processes / "10" / "environ").unlink()
-    assert clusters() == {"10.0.0.2:6379": False}
+    assert local_clusters() == {"10.0.0.2:6379": False}
 
 
 @pytest.mark.slow
 def test_the_cluster_of_these_tests(cluster: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Ray's processes look as expected, in `/proc` and to `ps`."""
-    needs_token = clusters()[cluster]
+    needs_token = local_clusters()[cluster]
     hide_linux(system, monkeypatch.setattr, monkeypatch.delattr)
-    assert clusters()[cluster] == needs_token
+    assert local_clusters()[cluster] == needs_token

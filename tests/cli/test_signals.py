@@ -79,8 +79,8 @@ class Ray:
             os._exit(0)
 
 sys.meta_path.insert(0, Ray())
-from paxos_ray.cli import local_clusters, main
-local_clusters.clusters = lambda: {{"127.0.0.1:1": True}}
+from paxos_ray.cli import cluster, main
+cluster.local_clusters = lambda: {{"127.0.0.1:1": True}}
 main({arguments!r})
 """
 

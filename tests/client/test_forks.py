@@ -10,10 +10,10 @@ from tests.support.soon import SOON_S
 
 HEAD = f"""
 import os, threading, time
-from paxos_ray.client import forks
+from paxos_ray.client import event_loop
 from paxos_ray.client.event_loop import shared_loop
 
-forks.TIMEOUT_S = {10 * SOON_S}
+event_loop.FORK_TIMEOUT_S = {10 * SOON_S}
 loop, lock, is_locked = shared_loop(), threading.Lock(), threading.Event()
 
 def work():
@@ -61,7 +61,7 @@ def test_a_child_does_not_inherit_a_lock_from_the_lookup_of_a_gateway():
 
 def test_a_blocked_loop_does_not_prevent_a_fork():
     run("""
-        forks.TIMEOUT_S = 0.05
+        event_loop.FORK_TIMEOUT_S = 0.05
         lock.acquire()
         loop.call_soon_threadsafe(lock.acquire)
         assert child_inherits_the_lock()

@@ -6,7 +6,7 @@ import pytest
 
 from paxos_ray import NoQuorum, Position
 from paxos_ray.client.leader_calls import RETRY_DELAY_S, LeaderCalls, total_transfer_s
-from paxos_ray.client.reads.replicas import ReadReplica, ReadReplicas
+from paxos_ray.client.read_batches import ReadReplica, ReadReplicas
 from paxos_ray.client.response import Response
 from paxos_ray.client.retries import Retries
 from paxos_ray.client.session import BATCH, BATCH_BYTES, DISTANT_WINDOW, WINDOW, ClientSession

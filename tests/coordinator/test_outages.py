@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from paxos_ray.cli.commands.safe_drain import _why_unsafe
+from paxos_ray.cli.commands.islands import _why_unsafe
 from paxos_ray.cli.output.status_table import cells_of, status_json, usage_of
 from paxos_ray.cli.ui.incidents import safety_of
 from paxos_ray.cli.ui.picture import nodes_of

@@ -43,10 +43,10 @@ def places_by_file(folder: Path) -> dict[str, set[str]]:
 
 def skip_delays(patch: Callable[[Any, str, float], None] = setattr) -> None:
     """Let the scrubs of this process run now."""
-    from paxos_ray.citizen.scrubbing import files, scrubber  # 0.15 imports this module too
+    from paxos_ray.citizen import scrub_steps, scrubber  # 0.15 imports this module too
 
     patch(value_store, "UNUSED_TIMEOUT_S", 0.0)
-    patch(files, "COPY_IDLE_S", 0.0)
+    patch(scrub_steps, "COPY_IDLE_S", 0.0)
     patch(scrubber, "RETRY_DELAY_S", 0.05)
     patch(scrubber, "DELAY_S", 0.05)
 

@@ -13,8 +13,8 @@ from paxos_ray.storage.archives.layout import files, folders, read_logs
 from paxos_ray.storage.archives.writer import ArchiveWriter, FileOptions
 from paxos_ray.storage.backups import container
 from paxos_ray.storage.backups.backup_file import BackupFile, save
+from paxos_ray.storage.backups.container import Framing
 from paxos_ray.storage.backups.encryption import Encryption
-from paxos_ray.storage.backups.frames import Framing
 from paxos_ray.storage.backups.value_files import writing_value
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.signing import credentials_of

@@ -8,8 +8,8 @@ import pytest
 
 import paxos_ray
 from paxos_ray import Limits, StorageError, TimedOut, context, workflow
-from paxos_ray.citizen.scrubbing import scrubber
-from paxos_ray.citizen.scrubbing.files import FileScrub
+from paxos_ray.citizen import scrubber
+from paxos_ray.citizen.scrub_steps import FileScrub
 from paxos_ray.cli.output.status_table import usage_of
 from paxos_ray.coordinator import health
 from paxos_ray.durable.calling import caller

@@ -14,9 +14,9 @@ import paxos_ray
 from paxos_ray import Position, StorageError, verify
 from paxos_ray.storage.archives.layout import LOG, files, folders
 from paxos_ray.storage.backups.backup_file import save
-from paxos_ray.storage.backups.frames import Framing
+from paxos_ray.storage.backups.container import Framing
 from paxos_ray.storage.locations import delete
-from paxos_ray.storage.verification.files import FileChecker
+from paxos_ray.storage.verification import FileChecker
 from tests.released.framed import ARCHIVES, BACKUPS, KEY_FILE, SECRET
 from tests.storage.archives import begun, entries, state
 from tests.support.backup_files import new_key

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.embedding.gateway_calls import GatewayWelcome
-from paxos_ray.gateway.server import Gateway
+from paxos_ray.gateway.running import Gateway
 from paxos_ray.gateway.upstream import Channel, Upstream
 from paxos_ray.lines import frames
 from paxos_ray.lines import gateway_protocol as protocol

@@ -8,7 +8,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import InvalidArgument, UpgradeNeeded
-from paxos_ray.gateway import connection, server
+from paxos_ray.gateway import connection, running
 from paxos_ray.lines import frames
 from paxos_ray.lines.gateway_protocol import MAX_MESSAGE_BYTES, Verdict
 from paxos_ray.wire.large_values import PIECE_BYTES
@@ -19,7 +19,7 @@ from tests.support.soon import SOON_S, until
 
 @pytest.fixture
 def local(monkeypatch):
-    monkeypatch.setattr(server, "DRAIN_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(running, "DRAIN_TIMEOUT_S", 0.1)
     with local_gateway(max_connections=2) as local:
         yield local
 
@@ -112,7 +112,7 @@ def test_probes(local):
 
 
 def test_a_stopping_gateway_finishes_calls_but_not_long_polls(local, peer, monkeypatch):
-    monkeypatch.setattr(server, "DRAIN_TIMEOUT_S", 10 * SOON_S)
+    monkeypatch.setattr(running, "DRAIN_TIMEOUT_S", 10 * SOON_S)
     peer.call("watch")
     peer.call("write", b"")
     assert_forwarded(local, 2)

@@ -6,7 +6,7 @@ import pytest
 
 from paxos_ray import NoQuorum
 from paxos_ray.client.interfaces import ConnectionLost, ProcessLost
-from paxos_ray.gateway.relay_calls import RelayCalls
+from paxos_ray.gateway.ray_channel import RelayCalls
 
 
 class Relay:

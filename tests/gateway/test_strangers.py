@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from paxos_ray.gateway import server
+from paxos_ray.gateway import running
 from paxos_ray.gateway.certificate import Certificate
 from paxos_ray.lines import frames
 from paxos_ray.lines.gateway_protocol import MARK, RECEPTION, Verdict
@@ -135,7 +135,7 @@ def test_endless_input_is_cut_off(local, start):
 
 
 def test_a_silent_stranger_is_dropped(local, monkeypatch):
-    monkeypatch.setattr(server, "HANDSHAKE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(running, "HANDSHAKE_TIMEOUT_S", 0.05)
     for sent in (b"", b"pax"):
         with Peer(local.port) as peer:
             peer.socket.sendall(sent)
@@ -145,8 +145,8 @@ def test_a_silent_stranger_is_dropped(local, monkeypatch):
 @pytest.mark.skipif(sys.platform != "linux", reason="it needs a second loopback address")
 @pytest.mark.parametrize("sent", [b"", b"p", b"\x16\x03\x01"])
 def test_a_flood_displaces_neither_a_client_nor_a_slow_newcomer(contexts, monkeypatch, sent):
-    monkeypatch.setattr(server, "MAX_STRANGERS", 8)
-    monkeypatch.setattr(server, "HANDSHAKE_TIMEOUT_S", 3600)
+    monkeypatch.setattr(running, "MAX_STRANGERS", 8)
+    monkeypatch.setattr(running, "HANDSHAKE_TIMEOUT_S", 3600)
     monkeypatch.setattr("paxos_ray.lines.server.HANDSHAKE_TIMEOUT_S", 3600)
     with local_gateway(contexts[0], max_connections=3) as local, ExitStack() as stack:
         client = stack.enter_context(Peer(local.port, "127.0.0.2", contexts[1]))

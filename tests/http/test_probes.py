@@ -23,7 +23,7 @@ def test_probes_need_no_token_and_follow_the_island(
         assert [each.content for each in answers] == [b"", b""]
         return [each.status_code for each in answers]
 
-    monkeypatch.setattr("paxos_ray.cli.http_probes.TIMEOUT_S", SOON_S)
+    monkeypatch.setattr("paxos_ray.cli.http_middleware.TIMEOUT_S", SOON_S)
     api = _Api("readyz", "tests.http.shop:Order", ["add"], [], [], KeyType.TEXT, b"token", False)
     served, make_app = api.load(is_embedded=True)
     island = paxos_ray.embed("probed", storage=tmp_path / "first", secret=SECRET)
@@ -51,7 +51,7 @@ def test_probes_need_no_token_and_follow_the_island(
 
 
 def test_probes_share_a_check_that_hangs(listen: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    from paxos_ray.cli.http_probes import Probes
+    from paxos_ray.cli.http_middleware import Probes
 
     def attach(*_: Any, **__: Any) -> None:
         calls.append(None)
@@ -64,7 +64,7 @@ def test_probes_share_a_check_that_hangs(listen: Any, monkeypatch: pytest.Monkey
     calls: list[None] = []
     may_end = threading.Event()
     monkeypatch.setattr(paxos_ray, "attach", attach)
-    monkeypatch.setattr("paxos_ray.cli.http_probes.TIMEOUT_S", 0.01)
+    monkeypatch.setattr("paxos_ray.cli.http_middleware.TIMEOUT_S", 0.01)
     web = listen(Probes(app, "shop", "orders", None, is_embedded=False), prefix="")
     assert [web.get("/readyz").status_code for _ in range(3)] == [503] * 3
     assert len(until(lambda: calls)) == 1

@@ -96,7 +96,7 @@ def test_waits_have_no_text_for_operators(site: Any, jobs: Any) -> None:
 
 
 def test_a_run_behind_paused_ones_shows_neither_their_errors_nor_their_keys(jobs: Any) -> None:
-    from paxos_ray.http.progress import waits_of
+    from paxos_ray.http.runs import waits_of
     from paxos_ray.machines.actors.methods.base import _describe_paused
 
     paused = type("Record", (), {"id": "r", "key": "sacme/ann", "note": f"the signal '{SECRET}'"})
@@ -110,7 +110,7 @@ def test_a_run_behind_paused_ones_shows_neither_their_errors_nor_their_keys(jobs
 
 @pytest.mark.parametrize("group", ["my orders", "ann's"])
 def test_an_odd_step_name_reveals_no_part_of_the_text(jobs: Any, group: str) -> None:
-    from paxos_ray.http.progress import waits_of
+    from paxos_ray.http.runs import waits_of
 
     text = f"the step {group}.add at the actor 'acme/ann', a timer"
     status = replace(jobs["a"].write.start().status(), state="running", waits_for=text)

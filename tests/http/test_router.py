@@ -387,7 +387,7 @@ def test_the_options_behind_the_router_are_checked(orders: Any) -> None:
 
 
 def test_the_guard_of_the_command(web: Any, listen: Any, orders: Any) -> None:
-    from paxos_ray.cli.http_guard import Guard
+    from paxos_ray.cli.http_middleware import Guard
 
     local = listen(Guard(web.app, None))
     for header in (
@@ -409,7 +409,7 @@ def test_the_guard_of_the_command(web: Any, listen: Any, orders: Any) -> None:
 
 @pytest.mark.slow
 def test_a_request_that_the_command_gives_up_can_be_repeated(listen: Any) -> None:
-    from paxos_ray.cli.http_guard import ending_cleanly
+    from paxos_ray.cli.http_middleware import ending_cleanly
 
     async def cancelled(scope: Any, *_: Any) -> None:
         if scope["type"] == "http":

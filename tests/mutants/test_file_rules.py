@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from paxos_ray.citizen.citizen import Citizen
-from paxos_ray.citizen.scrubbing.scrubber import Scrubber
+from paxos_ray.citizen.scrubber import Scrubber
 from paxos_ray.island.archives import access
 from paxos_ray.storage import inventory
 from paxos_ray.storage.disk import Disk

@@ -14,9 +14,7 @@ from typing import Any
 from paxos_ray import Citizen, Government, Promise
 from paxos_ray import chaos as chaos_runs
 from paxos_ray.cli import main
-from paxos_ray.cli.commands import chaos
-from paxos_ray.cli.demo import command as demo
-from paxos_ray.cli.demo import word_count
+from paxos_ray.cli.commands import chaos, demo, word_count
 
 BY_ID = {"digests", "top", "wrong", "refused", "pauses", "calls", "deeds", "changes"}
 """Keys whose value is a dict with a key for each citizen, word or fault."""

@@ -19,12 +19,12 @@ PACKAGE = Path(paxos_ray.__file__).parent
 STILL_NEEDED = {
     # A citizen replays a stored log, and serves it, before the island's level is raised.
     ("citizen/archiver.py", "ARCHIVE_PARTS"),
-    ("citizen/changed_rows.py", "STATE_FILE"),
+    ("citizen/pending_checkpoint.py", "STATE_FILE"),
     ("citizen/clock.py", "RECORDED_RESTARTS"),
     ("citizen/digests.py", "PAGED_STATE"),
-    ("citizen/scrubbing/earlier_releases.py", "ERASURE"),
-    ("citizen/scrubbing/earlier_releases.py", "SCRUB"),
-    ("storage/backups/frames.py", "FRAMED_BACKUPS"),
+    ("citizen/scrubber.py", "ERASURE"),
+    ("citizen/scrubber.py", "SCRUB"),
+    ("storage/backups/container.py", "FRAMED_BACKUPS"),
     # A replicated method that uses a handle must fail on replay as it did originally.
     ("durable/actors.py", "CREATED_ACTORS"),
     ("handles/methods.py", "DURABLE_ACTORS"),

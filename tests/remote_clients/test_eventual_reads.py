@@ -6,8 +6,8 @@ import time
 import pytest
 
 import paxos_ray
+from paxos_ray.client import read_batches, replica_reads
 from paxos_ray.client.outages import outages
-from paxos_ray.client.reads import replica_reads, replicas
 from paxos_ray.embedding.ownership import current_owner
 from paxos_ray.remote_clients import island_proxy
 from paxos_ray.retry import Backoff
@@ -22,7 +22,7 @@ def eventual_read(island):
 
 def test_the_backoff_of_an_outage_ends_with_it(shop, monkeypatch):
     monkeypatch.setattr(island_proxy, "QUEUE_TIMEOUT_S", 0.0)
-    monkeypatch.setattr(replicas, "AVOIDANCE", Backoff(first_s=3600.0, max_s=3600.0))
+    monkeypatch.setattr(read_batches, "AVOIDANCE", Backoff(first_s=3600.0, max_s=3600.0))
     shop.start_worker()
     island = shop.attach()
     island.counter("sold").increment()

@@ -10,9 +10,14 @@ import zstandard
 
 from paxos_ray import StorageError
 from paxos_ray.storage.archives.values import ArchivedValues
-from paxos_ray.storage.backups.container import Container, ContainerWriter
+from paxos_ray.storage.backups.container import (
+    FRAME_BYTES,
+    Container,
+    ContainerWriter,
+    Framing,
+    decompress,
+)
 from paxos_ray.storage.backups.encryption import Encryption, PrivateKeys, new_naming_key
-from paxos_ray.storage.backups.frames import FRAME_BYTES, Framing, decompress
 from paxos_ray.storage.backups.value_files import KIND
 from paxos_ray.wire.large_values import Content, digest_of
 from tests.support.backup_files import new_key

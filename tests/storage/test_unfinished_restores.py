@@ -4,7 +4,7 @@ import pytest
 
 from paxos_ray import StorageError
 from paxos_ray.island.archives.access import check_archive
-from paxos_ray.storage.archives.unfinished import mark_unfinished
+from paxos_ray.storage.archives.layout import mark_unfinished
 from paxos_ray.wire.settings import Settings
 from tests.storage.archives import begun, entries
 

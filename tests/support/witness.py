@@ -15,7 +15,7 @@ from paxos_ray import Island, IslandShutDown, OutcomeUnknown, Position
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.leader_calls import LeaderCall as Sent
-from paxos_ray.client.reads.read_batches import Consistency
+from paxos_ray.client.read_batches import Consistency
 from paxos_ray.client.response import Response
 from paxos_ray.client.streams.log_reader import LogReader
 from paxos_ray.core.log import Entry

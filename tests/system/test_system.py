@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from paxos_ray import system
+from paxos_ray.storage.disk_space import filesystem_of
 from paxos_ray.storage.file import CitizenFile, FileOwner
-from paxos_ray.storage.filesystems import filesystem_of
 from paxos_ray.system import files as system_files
 from paxos_ray.system import resources as system_resources
 from tests.support.soon import until

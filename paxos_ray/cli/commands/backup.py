@@ -11,8 +11,8 @@ import paxos_ray
 from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands import islands
 from paxos_ray.cli.commands.launch_options import EncryptTo, LaunchOptions
+from paxos_ray.cli.commands.registration import After
 from paxos_ray.cli.exit_codes import Exit
-from paxos_ray.cli.option_groups import After
 from paxos_ray.cli.options import (
     TIMEOUT_S,
     Address,

@@ -223,7 +223,7 @@ _BACKUPS: Entries = {
 
 _TESTING: Entries = {
     "demo": Command(
-        "demo.command:demo",
+        "commands.demo:demo",
         "Count words while the leader is killed and the island scales.",
         exits=exit_codes(wrong="a count or a citizen's state is wrong"),
     ),

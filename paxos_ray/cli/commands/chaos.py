@@ -11,7 +11,6 @@ import typer
 from paxos_ray.cli import cluster, folders, options, secret
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import ClusterAddress, IslandName, Json, number
-from paxos_ray.cli.output.files import write_file
 from paxos_ray.cli.output.render import (
     cell,
     fields_json,
@@ -20,6 +19,7 @@ from paxos_ray.cli.output.render import (
     print_table,
     say,
     table,
+    write_file,
 )
 
 if TYPE_CHECKING:

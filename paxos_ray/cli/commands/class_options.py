@@ -33,7 +33,7 @@ NoAutoCreate = Annotated[
 
 
 class SourceOptions(NamedTuple):
-    """Options that select an application's source files. See `option_groups`."""
+    """Options that select an application's source files. See `registration.expanded`."""
 
     include: Annotated[
         list[str] | None,
@@ -60,7 +60,7 @@ class SourceOptions(NamedTuple):
 
 
 class MigrationOptions(NamedTuple):
-    """Options for migrating from the old class to the new one. See `option_groups`."""
+    """Options for migrating from the old class to the new one. See `registration.expanded`."""
 
     migrate: Annotated[
         str | None,

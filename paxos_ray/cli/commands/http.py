@@ -226,7 +226,7 @@ class _Api(NamedTuple):
 
         If `address` is given, the application is a client of that folder or gateway.
         """
-        from paxos_ray.cli.http_probes import Probes
+        from paxos_ray.cli.http_middleware import Probes
         from paxos_ray.http import router
 
         served = imported(self.cls)
@@ -386,7 +386,7 @@ def _application(routes: APIRouter, group: str, token: bytes | None) -> ASGIApp:
     from fastapi import Depends, FastAPI
     from fastapi.security import HTTPBearer
 
-    from paxos_ray.cli.http_guard import Guard, ending_cleanly
+    from paxos_ray.cli.http_middleware import Guard, ending_cleanly
     from paxos_ray.http import problem
 
     async def refuse(_: object, error: Any) -> Any:

@@ -74,7 +74,7 @@ Keep = Annotated[
 
 
 class ArchiveOptions(NamedTuple):
-    """The options for an island's archive and encryption. See `option_groups`."""
+    """The options for an island's archive and encryption. See `registration.expanded`."""
 
     archive: Archive = None
     no_archive: NoArchive = False
@@ -100,7 +100,7 @@ def _unless_off[T](value: T, option: str, is_off: bool, off_option: str) -> T | 
 
 
 class LaunchOptions(NamedTuple):
-    """The options shared by `launch` and `restore`. See `option_groups`."""
+    """The options shared by `launch` and `restore`. See `registration.expanded`."""
 
     citizens: Annotated[
         int,

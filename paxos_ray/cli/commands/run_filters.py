@@ -47,7 +47,7 @@ Yes = Annotated[bool, yes_flag("With filters: do not ask for confirmation.")]
 
 
 class Filters(NamedTuple):
-    """The run filter options, as the user typed them. See `option_groups`."""
+    """The run filter options, as the user typed them. See `registration.expanded`."""
 
     states: Annotated[
         list[State] | None,

@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, redirect_stdout
+from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, TextIO
 
 import rich.progress
@@ -26,6 +27,7 @@ from rich.table import Table
 from rich.text import Text
 
 from paxos_ray import Position
+from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.machines.values.reprs import CONTROLS_ABOVE_SPACE, escaped
 
 if TYPE_CHECKING:
@@ -240,3 +242,12 @@ class ProgressLog:
         if now >= self._due and not sys.stderr.isatty():
             self._due = now + MINUTE_S
             say(line)
+
+
+def write_file(path: Path, text: str) -> None:
+    """Write a results file, creating its directory if needed. Raises `CommandError`."""
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text, "utf-8")
+    except OSError as error:
+        raise CommandError(f"{path} could not be written: {error.strerror}", Exit.BROKEN) from None

@@ -6,19 +6,23 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from paxos_ray.cli.ui import texts
-from paxos_ray.cli.ui.actor_links import TYPE_NAMES, actor_link, key_parameter, parse_key, run_link
 from paxos_ray.cli.ui.objects import Request
 from paxos_ray.cli.ui.runs import runs_table
 from paxos_ray.cli.ui.sheets import (
     PAGE_ROWS,
+    TYPE_NAMES,
     Cell,
     Offer,
     Sheet,
     Table,
+    actor_link,
     code,
     error,
     first_rows,
+    key_parameter,
     link,
+    parse_key,
+    run_link,
 )
 from paxos_ray.island.viewer import StoredMessage, Viewer, methods_in, turns_in
 

@@ -6,16 +6,17 @@ Names and keys in parameters are encoded with `texts.to_parameter`.
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
+from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import paxos_ray
 from paxos_ray.cli import secret
+from paxos_ray.cli.commands.run_output import duration
 from paxos_ray.cli.output.status_table import release_notes, state_size
 from paxos_ray.cli.ui import actors, objects, runs, texts
 from paxos_ray.cli.ui.action_endpoints import action_endpoints
 from paxos_ray.cli.ui.actions import command_of, parse_action
-from paxos_ray.cli.ui.archive_age import archive_age
 from paxos_ray.cli.ui.incidents import (
     RECENT_S,
     Safety,
@@ -31,10 +32,12 @@ from paxos_ray.cli.ui.sheets import Sheet
 from paxos_ray.cli.ui.texts import count, from_parameter
 
 if TYPE_CHECKING:
-    from paxos_ray import Island, IslandStatus
+    from paxos_ray import ArchiveStatus, Island, IslandStatus
 
 _LATEST_EVENTS = 40
 _SPARKLINE_SAMPLES = 120
+
+_STALE_S = 60.0
 
 
 def live_endpoints(
@@ -330,3 +333,29 @@ def _safety(health: str, status: IslandStatus, known: KnownState, now: float) ->
             text += " The coordinator itself holds no data."
         return Safety("unknown", "Not known", text)
     return safety_of(status, known.events, now)
+
+
+def archive_age(archive: ArchiveStatus | None, lacks_program: bool) -> Safety:
+    """Describe how many recent writes would be lost with the island's disk.
+
+    The overview card that shows how current an embedded island's archive is.
+    """
+    if lacks_program:  # commands open the directory without its archive
+        text = "The archive's age is available only while a program is running the island."
+        return Safety("unknown", "Not known", text)
+    if archive is None:
+        text = "Pass `archive=` to `embed` to keep a continuous backup on another disk or in S3."
+        return Safety("unknown", "No archive", text)
+    url = texts.plain(paxos_ray.redact_url(archive.url))
+    problem = archive.problem and f"Archiving to `{url}` is delayed: {texts.plain(archive.problem)}"
+    if archive.position is None or archive.lag_s is None:
+        text = f"The first upload to `{url}` has not finished."
+        return Safety("exposed", "Not archived yet", problem or text)
+    if archive.lag_s:
+        title = f"{duration(timedelta(seconds=archive.lag_s))} behind"
+        text = f"Older writes are archived in `{url}`."
+    else:
+        title = "Up to date"
+        text = f"All writes are archived in `{url}`."
+    is_exposed = problem or archive.lag_s >= _STALE_S
+    return Safety("exposed" if is_exposed else "safe", title, problem or text)

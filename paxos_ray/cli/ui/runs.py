@@ -1,6 +1,8 @@
-"""A group's run table and the sheet for a single run."""
+"""A group's run table with its search form, and the sheet for a single run and its family."""
 
+import re
 import time
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
@@ -16,14 +18,29 @@ from paxos_ray.cli.commands.run_output import (
 )
 from paxos_ray.cli.commands.step_summary import totals_by_name
 from paxos_ray.cli.ui import texts, timeline
-from paxos_ray.cli.ui.actor_links import ActorKey, actor_link, parse_key, run_link
 from paxos_ray.cli.ui.objects import Request
-from paxos_ray.cli.ui.run_family import family_tables
-from paxos_ray.cli.ui.run_search import FIELDS, filter_in
-from paxos_ray.cli.ui.sheets import PAGE_ROWS, Cell, Choice, Offer, Sheet, Table, code, error
+from paxos_ray.cli.ui.sheets import (
+    PAGE_ROWS,
+    ActorKey,
+    Cell,
+    Choice,
+    Field,
+    Offer,
+    Sheet,
+    Table,
+    actor_link,
+    code,
+    error,
+    link,
+    parse_key,
+    run_link,
+)
+from paxos_ray.cli.ui.texts import key_in
+from paxos_ray.island.viewer import RunFilter, checked_filter, parse_tags
 
 if TYPE_CHECKING:
     from paxos_ray import RunHistory, RunStatus, RunStep
+    from paxos_ray.island.viewer import Family, Relative
 
 _ROWS_PER_S = 2_000
 """A journal is cached for one second per this many rows, or ten if its run is unchanged."""
@@ -31,6 +48,22 @@ _ROWS_PER_S = 2_000
 _TONES = {"running": "accent", "paused": "warning", "completed": "good", "failed": "bad"}
 _ATTRIBUTES = "Tenant", "Priority", "Tags"
 PROGRESS_COLUMNS = "State", "Steps", "Latest output", "Remark"
+
+_COLUMNS = ["Run", "Group", "Actor", "Method", "State"]
+
+FIELDS = [
+    Field("id", "Run ID"),
+    Field("tenant", "Tenant"),
+    Field("tags", "Tags", "name=value, …"),
+    Field("actor", "Actor"),
+    Field("method", "Method"),
+    Field("since", "Created since (UTC)", "2026-01-31 15:00"),
+    Field("until", "Created before (UTC)", "2026-02-01"),
+    Field("ended_since", "Ended since (UTC)", "2026-01-31 15:00"),
+    Field("ended_until", "Ended before (UTC)", "2026-02-01"),
+]
+
+_BETWEEN_TAGS = re.compile(r",\s*(?=[^=,]+=)")
 
 
 def progress_cells(run: RunStatus) -> list[Cell]:
@@ -184,3 +217,52 @@ def _totals(steps: list[RunStep]) -> Table:
         rows.append([{"code": name}, *cells, longest, f"{totals.failed_attempts:,}"])
     columns = [*TOTALS_COLUMNS, "Longest", "Failed attempts"]
     return Table("Steps by name", columns, rows, "No steps have started.")
+
+
+def family_tables(family: Family, tones: dict[str, str]) -> list[Table]:
+    """Build a run's parent and child tables, if any. `tones` maps states to colors."""
+
+    def row(relative: Relative) -> list[Cell]:
+        group, run = relative
+        return [
+            run_link(group, run.key, run.id),
+            link(group, object=group),
+            actor_link(group, run.key),
+            {"code": texts.plain(run.method)},
+            {"text": run.state, "tone": tones.get(run.state, "neutral")},
+        ]
+
+    tables = []
+    if family.parent is not None:
+        remarks = " ".join(f"{remark.capitalize()}." for remark in family.remarks)
+        tables.append(Table("Parent", _COLUMNS, [row(family.parent)], "", remarks))
+    if family.total:
+        rows = list(map(row, family.children))
+        note = ""
+        if len(rows) < family.total:
+            note = f"Showing {len(rows):,} of {family.total:,}. "
+            note += "`paxos-ray runs show --all` lists all that have started."
+        tables.append(Table("Children", _COLUMNS, rows, "None has started yet.", note))
+    return tables
+
+
+def filter_in(state: str, typed: Mapping[str, str]) -> RunFilter:
+    """Build a filter from a state (empty for any) and the text entered in `FIELDS`.
+
+    Raises `InvalidArgument` if the input is invalid.
+    """
+    tags = typed.get("tags")
+    actor = typed.get("actor")
+    return checked_filter(
+        state or None,
+        tenant=typed.get("tenant") or None,
+        tags=parse_tags(_BETWEEN_TAGS.split(tags)) if tags else None,
+        key=key_in(actor) if actor else None,
+        method=typed.get("method") or None,
+        since=typed.get("since") or None,
+        until=typed.get("until") or None,
+        id=typed.get("id") or None,
+        ended_since=typed.get("ended_since") or None,
+        ended_until=typed.get("ended_until") or None,
+        zone=UTC,
+    )

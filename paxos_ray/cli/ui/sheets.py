@@ -1,12 +1,16 @@
 """A *sheet* is the page's view of one object, made up of facts and tables.
 
+Links lead to the sheets of durable actors and their runs, and contain URL-encoded actor keys.
+
 A single script renders the sheets for all object kinds.
 """
 
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
+from uuid import UUID
 
 from paxos_ray.cli.ui import texts
+from paxos_ray.cli.ui.texts import key_text
 from paxos_ray.machines.values.reprs import last_exception
 
 PAGE_ROWS = 50
@@ -21,6 +25,11 @@ Cell = str | dict[str, Any]
 Long code is collapsed to its first part or its `summary`, unless it is marked as `whole`. A `text`
 with a `tone` is a badge, and `{"offer": …}` is a button.
 """
+
+type ActorKey = str | int | UUID
+
+_KEY_TYPES = {"text": str, "integer": int, "uuid": UUID}
+TYPE_NAMES = {kind: name for name, kind in _KEY_TYPES.items()}
 
 
 class Choice(NamedTuple):
@@ -125,3 +134,27 @@ def first_rows(
     """Build an unpaginated table. If rows are cut off, adds a note that includes `advice`."""
     note = f"Showing the first {PAGE_ROWS}. {advice}" if len(rows) > PAGE_ROWS else ""
     return Table(title, columns, rows[:PAGE_ROWS], empty, note.strip())
+
+
+def actor_link(group: str, key: ActorKey) -> Cell:
+    """Return a cell that links to an actor's sheet."""
+    return link(key_text(key), object=group, key=key_parameter(key))
+
+
+def run_link(group: str, key: ActorKey, id: str) -> Cell:
+    """Return a cell that links to a run's sheet."""
+    return link(id, object=group, key=key_parameter(key), run=id)
+
+
+def key_parameter(key: ActorKey) -> str:
+    """Encode a key with its type, such as `integer:7`."""
+    return f"{TYPE_NAMES[type(key)]}:{key}"
+
+
+def parse_key(parameter: str) -> ActorKey:
+    """Decode a key encoded by `key_parameter`. Raises `ValueError`."""
+    name, _, text = parameter.partition(":")
+    if name not in _KEY_TYPES:
+        raise ValueError("an actor key must begin with text:, integer: or uuid:")
+    key: ActorKey = _KEY_TYPES[name](text)
+    return key

@@ -22,8 +22,7 @@ from paxos_ray.client.citizen_directory import CitizenDirectory, result_of
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.interfaces import Link, ProcessEnded
 from paxos_ray.client.streams.cursor import MAX_RETRY_DELAY_S, RETRY_DELAY_S
-from paxos_ray.client.streams.event_buffer import EventBuffer
-from paxos_ray.client.streams.event_groups import group_buffers
+from paxos_ray.client.streams.event_buffer import EventBuffer, group_buffers
 from paxos_ray.core.patience import Patience
 from paxos_ray.core.position import Position
 from paxos_ray.machines.replica.event_buffer import ABSENT, AVAILABLE, GONE, FoundEvents

@@ -23,11 +23,15 @@ from paxos_ray.coordinator.maintenance.host_environments import (
     HostEnvironments,
 )
 from paxos_ray.coordinator.maintenance.host_events import HostEvents
-from paxos_ray.coordinator.maintenance.host_exits import HostExits
-from paxos_ray.coordinator.maintenance.host_moves import HostMoves, suitable_nodes
-from paxos_ray.coordinator.maintenance.host_placement import has_own_strategy, host_needs, scheduled
-from paxos_ray.coordinator.maintenance.host_probes import SILENT, HostProbes
-from paxos_ray.coordinator.maintenance.host_room import host_in_the_way
+from paxos_ray.coordinator.maintenance.host_losses import SILENT, HostExits, HostProbes
+from paxos_ray.coordinator.maintenance.host_placement import (
+    HostMoves,
+    has_own_strategy,
+    host_in_the_way,
+    host_needs,
+    scheduled,
+    suitable_nodes,
+)
 from paxos_ray.coordinator.maintenance.step_shortages import ShortageWatch
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.membership import Membership

@@ -9,8 +9,8 @@ milliseconds, whereas a new coordinator would have to be started.
 
 import asyncio
 
+from paxos_ray.coordinator.membership.launches import RateLimit
 from paxos_ray.coordinator.membership.membership import Membership
-from paxos_ray.coordinator.membership.rate_limit import RateLimit
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 

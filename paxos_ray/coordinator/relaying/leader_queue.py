@@ -8,8 +8,8 @@ from typing import Any
 
 from ray.exceptions import ActorUnavailableError
 
-from paxos_ray.coordinator.relaying.write_cost import count_values
 from paxos_ray.machines.errors import Malformed
+from paxos_ray.machines.values.plain_pickle import loads
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import reply_version, seal
 from paxos_ray.wire.errors import RELAY_RESTARTING, NoQuorum, NotAdmitted, Overloaded, TimedOut
@@ -27,7 +27,7 @@ Applying this many bytes of small calls takes 0.1 s.
 EXTRA_VALUES_PER_ROUND = 5_000
 """The total number of values (about 1,000 calls) that a round accepts past `BYTES_PER_ROUND`.
 
-The round is still limited to `PULSE_BYTES`. See `write_cost`.
+The round is still limited to `PULSE_BYTES`. See `count_values`.
 """
 
 CALL_BYTES = 1_024
@@ -358,3 +358,27 @@ def _restarting_error() -> ActorUnavailableError:
 
 def _number(call: QueuedCall) -> int:
     return call.number
+
+
+def count_values(body: bytes, limit: int) -> int:
+    """Count the values in a log entry, at any depth. A simple call consists of about five.
+
+    Estimates the work of applying a write, to decide whether it fits into a large pulse.
+
+    Size is a poor estimate: one 100 KB value is applied much faster than 100 KB of increments. So
+    is the number of top-level calls, because a transaction or a host's commit contains many others.
+
+    Stops as soon as the count exceeds `limit`. A malformed entry always exceeds it.
+    """
+    try:
+        values = [loads(body)]
+    except Malformed, MemoryError:
+        return limit + 1
+    for value in values:
+        if isinstance(value, dict):
+            values += value.items()
+        elif isinstance(value, (list, tuple, set, frozenset)):
+            values += value
+        if len(values) > limit:
+            break
+    return len(values)

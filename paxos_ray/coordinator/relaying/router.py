@@ -18,7 +18,11 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.coordinator.relaying.broken_links import BrokenLinks
-from paxos_ray.coordinator.relaying.citizen_calls import CitizenCalls
+from paxos_ray.coordinator.relaying.citizen_calls import (
+    MIN_ANNOUNCE_DELAY_S,
+    CitizenCalls,
+    PulseTimes,
+)
 from paxos_ray.coordinator.relaying.discovery import Discovery, SoleRelayDetector
 from paxos_ray.coordinator.relaying.event_log import EventLog
 from paxos_ray.coordinator.relaying.failure_detector import (
@@ -31,13 +35,12 @@ from paxos_ray.coordinator.relaying.leader_queue import FULL_RETRY_DELAY_S, Lead
 from paxos_ray.coordinator.relaying.lines import keep_line
 from paxos_ray.coordinator.relaying.members import LOST, Member, stop
 from paxos_ray.coordinator.relaying.narrator import Narrator
-from paxos_ray.coordinator.relaying.pulse_times import MIN_ANNOUNCE_DELAY_S, PulseTimes
 from paxos_ray.coordinator.relaying.quorum import GRACE_S, Quorum, lack_of_room
 from paxos_ray.coordinator.relaying.scheduling import ChangeCounter, TurnScheduler
 from paxos_ray.coordinator.relaying.state_transfer import StateTransfer
+from paxos_ray.core.census import ReplicationTree
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
-from paxos_ray.core.replication_tree import ReplicationTree
 from paxos_ray.machines import FIRST
 from paxos_ray.retry import spawn
 from paxos_ray.wire.codec import VERSION, unseal

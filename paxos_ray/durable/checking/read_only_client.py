@@ -4,7 +4,7 @@ from typing import Any, override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import FlowControl
-from paxos_ray.client.reads.read_batches import Consistency
+from paxos_ray.client.read_batches import Consistency
 from paxos_ray.client.response import Response
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.machines import Operation

@@ -18,11 +18,10 @@ from paxos_ray.machines.values.checks import flag, native, seconds
 from paxos_ray.released_names import keep_names
 from paxos_ray.storage.archives import layout as archive
 from paxos_ray.storage.archives.encrypted import check_encryption
-from paxos_ray.storage.archives.layout import ArchivedSpan
-from paxos_ray.storage.archives.unfinished import are_unfinished
+from paxos_ray.storage.archives.layout import ArchivedSpan, are_unfinished
 from paxos_ray.storage.archives.writer import TEST_PREFIX
 from paxos_ray.storage.backups.encryption import load_pyrage
-from paxos_ray.storage.filesystems import CONTAINER, IN_CONTAINER, filesystem_of
+from paxos_ray.storage.disk_space import CONTAINER, IN_CONTAINER, filesystem_of
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.storage.locations import (
     check_atomic_writes,

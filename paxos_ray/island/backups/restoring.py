@@ -30,7 +30,7 @@ from paxos_ray.island.backups.saved_state import SavedState
 from paxos_ray.island.backups.state_copy import ANSWER_TIMEOUT_S
 from paxos_ray.island.recovery import marker
 from paxos_ray.island.restart import await_names_released, list_unused_files
-from paxos_ray.storage.archives.unfinished import mark_unfinished
+from paxos_ray.storage.archives.layout import mark_unfinished
 from paxos_ray.storage.backups.encryption import PrivateKeys
 from paxos_ray.storage.directory import delete_lock, delete_unfinished, mark_restore
 from paxos_ray.storage.inventory import is_unfinished

@@ -11,7 +11,7 @@ from itertools import chain, islice, takewhile
 from pathlib import Path
 from typing import NamedTuple
 
-from paxos_ray.citizen.old_python import is_founder_error, restore_error
+from paxos_ray.citizen.replay import is_founder_error, restore_error
 from paxos_ray.core.log import ENTRY_HEFT, Entry, heft
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH, next_epoch

@@ -10,8 +10,7 @@ from paxos_ray.storage.archives.layout import ArchivedSpan, folders
 from paxos_ray.storage.backups.encryption import KeySources, PrivateKeys
 from paxos_ray.storage.locations import reject_folder, source_of
 from paxos_ray.storage.paths import PathName
-from paxos_ray.storage.verification.archive import check_archive_files
-from paxos_ray.storage.verification.files import FileChecker
+from paxos_ray.storage.verification import FileChecker, check_archive_files
 from paxos_ray.wire.signing import credentials_of
 
 

@@ -30,10 +30,9 @@ from paxos_ray.local.link import LocalLink
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.backups.backup_file import KIND, Backup, save
-from paxos_ray.storage.backups.drafts import delete_abandoned_drafts, locked_draft
+from paxos_ray.storage.backups.container import Framing
 from paxos_ray.storage.backups.encryption import Encryption, new_naming_key, parse_recipients
-from paxos_ray.storage.backups.frames import Framing
-from paxos_ray.storage.backups.replacement import Replacement
+from paxos_ray.storage.backups.replacement import Replacement, delete_abandoned_drafts, locked_draft
 from paxos_ray.storage.copy_totals import WrongTotals
 from paxos_ray.storage.locations import is_backup_folder, new_backup_url, url_of, writing
 from paxos_ray.storage.paths import PathName

@@ -2,7 +2,7 @@
 
 `Undo` is the interface that runners use. In a citizen's process, `ReplayUndo` loads the last
 checkpoint and replays the journal. An object's own process instead reverts to a forked copy of
-itself (see `paxos_ray.citizen.object_process.savepoints`).
+itself (see `paxos_ray.citizen.object_process.worker_object`).
 """
 
 import logging

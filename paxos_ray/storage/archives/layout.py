@@ -41,7 +41,7 @@ from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.machines.values.plain_pickle import loads
 from paxos_ray.released_names import keep_names
 from paxos_ray.storage.backups.container import Container, ContainerKind
-from paxos_ray.storage.locations import folder_names_in, names_in, read_bytes
+from paxos_ray.storage.locations import delete, folder_names_in, names_in, read_bytes, write_bytes
 from paxos_ray.storage.paths import is_url
 from paxos_ray.storage.rows import entry_of
 from paxos_ray.wire.codec import unseal
@@ -87,6 +87,8 @@ _FOLDER_NAME = re.compile(r"(\d+)_([0-9a-z~-]+)_(.+)")
 _FILE_NAME = re.compile(
     rf"((\d+)-(\d+)-(\d+T\d+)-(\w+)-(\w+))\.({BEGIN}|{STATE}|{LOG}|{MARK}|(\d+)\.{PART})"
 )
+
+_PREFIX = "unfinished-restore-"
 
 
 @dataclass(frozen=True, slots=True)
@@ -394,6 +396,38 @@ def _contains(other: ArchivedSpan, span: ArchivedSpan) -> bool:
     """Return whether `other` strictly contains `span`."""
     within = other.first <= span.first and span.last <= other.last
     return within and (other.first, other.last) != (span.first, span.last)
+
+
+def mark_unfinished(url: str, republic: str) -> None:
+    """Mark the directory of a restore that is still uploading to a new archive.
+
+    Each attempt creates an island with a new cluster ID and uploads its state. Without the marker,
+    the next attempt would reject the archive as another island's.
+
+    Raises `StorageError`.
+    """
+    write_bytes(f"{url}/{_PREFIX}{republic}", b"")
+
+
+def clear_unfinished(url: str) -> None:
+    """Delete the markers from all attempts.
+
+    A leftover marker is ignored once its island writes a log.
+    """
+    with suppress(StorageError):
+        delete([f"{url}/{name}" for name in names_in(url) if name.startswith(_PREFIX)])
+
+
+def are_unfinished(url: str, folders: Sequence[ArchiveFolder]) -> bool:
+    """Return whether all of these directories were left by interrupted restores.
+
+    Raises `StorageError`.
+    """
+    names = names_in(url)
+    return all(
+        _PREFIX + folder.republic in names and all(file.kind != LOG for file in files(folder))
+        for folder in folders
+    )
 
 
 keep_names(__name__)

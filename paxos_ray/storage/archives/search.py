@@ -1,4 +1,10 @@
-"""Find the state and log entries needed for a point-in-time restore."""
+"""Find the state and log entries needed for a point-in-time restore.
+
+Recognizes files that a server wrote after a copy of its folder was started elsewhere.
+
+Both servers then continue the same span with different entries. The later launch owns the archive.
+These checks use only names and descriptions, so they need no private key.
+"""
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
@@ -8,7 +14,6 @@ from typing import NamedTuple
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.recorded_failures import FailedCalls, FailuresByEntry
-from paxos_ray.storage.archives.clones import shared_states
 from paxos_ray.storage.archives.layout import (
     LOG,
     TIME_PRECISION,
@@ -336,3 +341,25 @@ def _last_position_at(log: LogFile, at: datetime | Position | None) -> Position:
     if not isinstance(at, datetime):
         return log.last if at is None else at
     return max((position for position, time in log.times if time <= at), default=NOTHING)
+
+
+def first_logs(listed: Iterable[ArchiveFile]) -> list[ArchiveFile]:
+    """Return the first log file of each launch."""
+    logs = sorted((file for file in listed if file.kind == LOG), reverse=True)
+    return list({file.launch: file for file in logs}.values())
+
+
+def shared_states(listed: Sequence[ArchiveFile]) -> list[ArchiveFile]:
+    """Return the states that precede all later launches, oldest first.
+
+    These states are part of the later launches' history.
+    """
+    starts = first_logs(listed)
+    return [
+        state
+        for state in states(listed)
+        if not any(
+            start.launch > state.launch and (start.position < state.position or start.at < state.at)
+            for start in starts
+        )
+    ]

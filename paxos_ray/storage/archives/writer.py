@@ -45,9 +45,8 @@ from paxos_ray.storage.archives.layout import (
     states,
 )
 from paxos_ray.storage.backups.backup_file import KIND, about_state, value_names
-from paxos_ray.storage.backups.container import ContainerKind, ContainerWriter
+from paxos_ray.storage.backups.container import ContainerKind, ContainerWriter, framing_at
 from paxos_ray.storage.backups.encryption import Encryption
-from paxos_ray.storage.backups.frames import framing_at
 from paxos_ray.storage.locations import (
     delete,
     delete_drafts,

@@ -9,8 +9,7 @@ from typing import Any
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.released_names import keep_names
-from paxos_ray.storage.backups.container import Container, ContainerKind, ContainerWriter
-from paxos_ray.storage.backups.frames import Framing
+from paxos_ray.storage.backups.container import Container, ContainerKind, ContainerWriter, Framing
 from paxos_ray.storage.backups.value_files import value_name
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.urls import redacted_repr
@@ -21,7 +20,7 @@ FORMAT = 3
 
 In version 2, the parts of a state file precede the snapshot (see `state_copy.parts_in`). A backup
 without such parts uses version 1, which earlier releases can read. Version 3 stores either kind of
-content in `frames`.
+content in frames.
 """
 
 KIND = ContainerKind("backup", "backup.json", "state", FORMAT)

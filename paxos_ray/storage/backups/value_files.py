@@ -11,9 +11,14 @@ from hashlib import blake2b
 from io import BytesIO
 from pathlib import Path
 
-from paxos_ray.storage.backups.container import Container, ContainerKind, ContainerWriter
+from paxos_ray.storage.backups.container import (
+    FRAMED_FORMAT,
+    Container,
+    ContainerKind,
+    ContainerWriter,
+    Framing,
+)
 from paxos_ray.storage.backups.encryption import Encryption, KeyNeeded, PrivateKeys
-from paxos_ray.storage.backups.frames import FRAMED_FORMAT, Framing
 from paxos_ray.storage.locations import names_in, read_bytes, reading, writing
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import Content, digest_of

@@ -14,7 +14,7 @@ from typing import (
     overload,
 )
 
-from paxos_ray.client.reads.read_batches import Consistency
+from paxos_ray.client.read_batches import Consistency
 from paxos_ray.client.ready_response import Answer
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.handles.idempotency import IdempotencyKey

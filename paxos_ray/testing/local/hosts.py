@@ -2,34 +2,43 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from functools import partial
 from math import ceil, inf
 from typing import TYPE_CHECKING, override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.durable.calling.port import call_store
+from paxos_ray.durable.calling.run_waiting import awaited_topics
+from paxos_ray.durable.data.protocol import ActorName
+from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.runtime.steps.busy_callees import BusyCheck
 from paxos_ray.durable.runtime.steps.callee_waits import is_circular
 from paxos_ray.durable.runtime.steps.open_callees import GONE, signal_wait_of
+from paxos_ray.durable.workflows.client.asking import StepWait, step_waits
+from paxos_ray.durable.workflows.reports import RunStatus
+from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.local.hosts import UNSETTLED_POLL_INTERVAL_S, LocalHosts
+from paxos_ray.local.processes import LocalProcesses
 from paxos_ray.machines.actors.calls import Query, Store, query_of
 from paxos_ray.machines.actors.schema.answers import HostView, Summary, hosts_in
+from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.rows import parser_of
-from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRecord
+from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRecord, topic
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.results import report_error
+from paxos_ray.machines.errors import MachineError
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.retry import Deadline
-from paxos_ray.testing.local.child_runs import wait_for_runs
 from paxos_ray.testing.local.plan import Plan
-from paxos_ray.testing.local.processes import PatchedProcesses
-from paxos_ray.testing.local.server import LocalServer
+from paxos_ray.testing.local.server import CITIZEN, LocalServer
 from paxos_ray.wire.errors import TimedOut
 
 if TYPE_CHECKING:
     from paxos_ray.durable.data.deployment_fields import Deployed
-    from paxos_ray.durable.workflows.steps import Attempt
+    from paxos_ray.durable.runtime.detached.detached import AttemptProcess
+    from paxos_ray.durable.runtime.runner import Runner
     from paxos_ray.testing.local.service import LocalService
 
 SETTLE_TIMEOUT_S = 60.0
@@ -38,6 +47,30 @@ SETTLE_TIMEOUT_S = 60.0
 _SETTLE_INTERVAL_S = 0.0005
 _FLUSH_TIMEOUT_S = 5.0
 _COMMIT_TIMEOUT_S = 0.2
+
+_POLL_S = 0.005
+
+
+class PatchedProcesses(LocalProcesses):
+    """A test island's detached step processes, which see the test's mocks."""
+
+    def __init__(self, new_client: Callable[[], Client], plan: Plan) -> None:
+        super().__init__(CITIZEN, new_client, _POLL_S)
+        self._plan = plan
+
+    @override
+    def _attempt_class(self) -> type[AttemptProcess]:
+        from paxos_ray.durable.runtime.detached.detached import AttemptProcess
+
+        plan = self._plan
+
+        class PatchedProcess(AttemptProcess):
+            def _load_code(self) -> Runner:
+                run = self._job.group, self._job.name.key, self._job.name.id
+                self._attempt.step.variables.run(plan.agent_variables.enter_step, *run)
+                return plan.patches.load(super()._load_code)
+
+        return PatchedProcess
 
 
 class WatchedHosts(LocalHosts):
@@ -224,3 +257,49 @@ class WatchedHosts(LocalHosts):
 def _runs(attempt: Attempt) -> bool:
     """Return whether the attempt's function has been called."""
     return attempt.reports >= 0 if attempt.is_detached else attempt.context is not None
+
+
+def wait_for_runs(client: Client, attempts: Sequence[Attempt], hosts: Sequence[Client]) -> bool:
+    """Return whether all the attempts are blocked on other runs.
+
+    Detects steps that only wait for other runs and so need time to advance.
+
+    Each must be waiting for a reply or for actors occupied by runs, and no result may be in flight
+    to any of the `hosts` clients.
+    """
+    requests = step_waits.copy()
+    asking = [wait for wait in requests.values() if any(wait.step is a.context for a in attempts)]
+    if not all(_is_unanswered(client, wait) for wait in asking):
+        return False
+    reply_topics = {wait.topic for wait in requests.values()}
+    targets = _targets(attempts)
+    for attempt, awaited_actors in zip(attempts, targets, strict=True):
+        if not awaited_actors and not any(wait.step is attempt.context for wait in asking):
+            return False
+    actors = {actor for each in targets for actor in each}
+    for group in {group for group, _ in actors}:
+        awaited = {each for host in hosts for each in awaited_topics(host, group)}
+        for run in _open_runs(client, group):
+            actors.discard(ActorName(group, encode_key(run.key)))
+            awaited.discard(topic(encode_key(run.key), run.id))
+        if awaited - reply_topics:
+            return False
+    return not actors and targets == _targets(attempts) and requests == step_waits
+
+
+def _is_unanswered(client: Client, wait: StepWait) -> bool:
+    try:
+        return not isinstance(call_store(client, wait.query, None), bytes)
+    except MachineError:  # the step is about to get this error
+        return False
+
+
+def _targets(attempts: Sequence[Attempt]) -> list[list[ActorName]]:
+    return [each.context._current_wait().targets if each.context else [] for each in attempts]
+
+
+def _open_runs(client: Client, group: str) -> Iterator[RunStatus]:
+    actors, last = HostIsland(client).actors(group), None
+    while page := actors.runs(("queued", "running", "waiting", "paused"), after=last):
+        yield from page
+        last = page[-1]

@@ -6,10 +6,10 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, override
 
-from paxos_ray.client.interfaces import ConnectionLost
+from paxos_ray.client.interfaces import ConnectionLost, RemoteCall, ValueStores
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.local.server import IslandServer
+from paxos_ray.local.server import CompletedCall, IslandServer
 from paxos_ray.machines import (
     LEVEL,
     Operation,
@@ -29,18 +29,60 @@ from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.leader_reads import ReplicaAccess, answer_queries, encode_answers
 from paxos_ray.serving.log_tail import LogTail
 from paxos_ray.serving.queries import ReplicaQueries
-from paxos_ray.testing.local.large_values import LocalValueStores
 from paxos_ray.testing.local_log import LocalLog
 from paxos_ray.wire import calls
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.errors import IslandShutDown, NoQuorum
+from paxos_ray.wire.large_values import Content, parts_of
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
 from paxos_ray.wire.reports import Progress
-from paxos_ray.wire.requests import Handlers, ReadLimits
+from paxos_ray.wire.requests import ArchiveValue, Handlers, ReadLimits, ReadValueParts
 from paxos_ray.wire.settings import Limits, Settings, TargetSize
 
 CITIZEN = "local"
 """The ID of the only citizen."""
+
+
+class LocalValueStores(ValueStores):
+    """The large values of an island in this process.
+
+    Holds large values in memory. Only packs are ever deleted.
+    """
+
+    def __init__(self, citizen: str) -> None:
+        self._citizens = (citizen,)
+        self._pieces: dict[str, dict[int, bytes]] = {}
+
+    @override
+    def voters(self, limit_s: float) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        return self._citizens, self._citizens
+
+    @override
+    def keep(
+        self, ids: Sequence[str], content: Content, number: int, piece: bytes
+    ) -> dict[str, RemoteCall]:
+        self._pieces.setdefault(content.id, {})[number] = piece
+        return {id: self.has(id, content) for id in ids}
+
+    @override
+    def has(self, id: str, content: Content) -> RemoteCall:
+        return CompletedCall(len(self._pieces.get(content.id, ())) == content.pieces)
+
+    @override
+    def read(self, id: str, content: Content, number: int) -> RemoteCall:
+        return CompletedCall(self._pieces.get(content.id, {}).get(number))
+
+    @override
+    def ask(self, id: str, request: ReadValueParts | ArchiveValue) -> RemoteCall:
+        if isinstance(request, ArchiveValue):
+            return CompletedCall(ArchiveValue.NO_ARCHIVE)
+        content = Content(*request.content)
+        pieces = self._pieces.get(content.id)
+        return CompletedCall(parts_of(content, request.spans, pieces.__getitem__) if pieces else [])
+
+    def delete(self, digest: str) -> None:
+        """Delete a value."""
+        self._pieces.pop(digest, None)
 
 
 class LocalServer(IslandServer):

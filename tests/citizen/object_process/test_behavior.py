@@ -16,8 +16,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.citizen.maintenance import Maintenance, new_replica
-from paxos_ray.citizen.object_process.migration import Garbage
-from paxos_ray.citizen.object_process.proxy import ProcessProxy
+from paxos_ray.citizen.object_process.proxy import Garbage, ProcessProxy
 from paxos_ray.machines import (
     ERROR,
     LEVEL,

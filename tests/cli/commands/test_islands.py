@@ -14,7 +14,7 @@ from urllib.request import urlopen
 import pytest
 
 import paxos_ray
-from paxos_ray.cli.demo import command as demo
+from paxos_ray.cli.commands import demo
 from paxos_ray.cli.exact import exactly
 from paxos_ray.cli.ui.server import PageServer
 from paxos_ray.retry import Deadline

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.cli.demo.command import findings_json, show
-from paxos_ray.cli.demo.word_count import DemoFindings, Milestone
+from paxos_ray.cli.commands.demo import findings_json, show
+from paxos_ray.cli.commands.word_count import DemoFindings, Milestone
 from paxos_ray.core import Citizen, Government, Position
 
 GOVERNMENT = Government(

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos_ray.cli.demo.text import chunks, sample_text, words
+from paxos_ray.cli.commands.word_count import chunks, sample_text, words
 
 
 def test_words() -> None:

@@ -1,6 +1,6 @@
 """The pause that a kill causes, computed from the times of acknowledgements."""
 
-from paxos_ray.cli.demo.word_count import longest_gap_s
+from paxos_ray.cli.commands.word_count import longest_gap_s
 
 
 def test_the_gap_around_the_kill_counts() -> None:

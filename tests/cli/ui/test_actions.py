@@ -14,7 +14,7 @@ from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands import ui
 from paxos_ray.cli.exit_codes import Exit
 from paxos_ray.cli.ui import action_endpoints
-from paxos_ray.cli.ui.command_lines import command_line
+from paxos_ray.cli.ui.actions import command_line
 from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.server import PageServer
 from tests.cli.refunds import reaches

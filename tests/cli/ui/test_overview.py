@@ -5,8 +5,7 @@ import pytest
 import paxos_ray
 from paxos_ray import ArchiveStatus
 from paxos_ray.cli import folders
-from paxos_ray.cli.ui.archive_age import archive_age
-from paxos_ray.cli.ui.live import live_endpoints
+from paxos_ray.cli.ui.live import archive_age, live_endpoints
 from paxos_ray.cli.ui.server import PageServer
 from tests.cli.refunds import Refund, reaches
 from tests.cli.ui import made_up

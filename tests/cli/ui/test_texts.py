@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos_ray.cli.ui import texts
-from paxos_ray.cli.ui.actor_links import actor_link
+from paxos_ray.cli.ui.sheets import actor_link
 
 ANY_TEXT = st.text(st.sampled_from("%0d8a\\\n\u202e\ud800\udc00א😀"))
 ATOMS = st.none() | st.integers() | st.floats() | st.binary() | ANY_TEXT | st.dates()

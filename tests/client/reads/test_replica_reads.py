@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from paxos_ray import NoQuorum, Position, UnknownObject
+from paxos_ray.client import replica_reads
 from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
-from paxos_ray.client.reads import replica_reads
-from paxos_ray.client.reads.read_batches import check_consistency
-from paxos_ray.client.reads.replica_reads import ReadAccess, ReplicaReads
+from paxos_ray.client.read_batches import check_consistency
+from paxos_ray.client.replica_reads import ReadAccess, ReplicaReads
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import BATCH
 from paxos_ray.machines import ERROR, OK, Reply, encode_replies

@@ -5,8 +5,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos_ray.client.streams.event_buffer import EventBuffer
-from paxos_ray.client.streams.event_groups import group_buffers
+from paxos_ray.client.streams.event_buffer import EventBuffer, group_buffers
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.replica.event_buffer import Keys, Prefix

@@ -6,7 +6,7 @@ import time
 import pytest
 import ray
 
-from paxos_ray.coordinator.maintenance.host_room import host_in_the_way
+from paxos_ray.coordinator.maintenance.host_placement import host_in_the_way
 from paxos_ray.transport.probes import process_answers
 from paxos_ray.transport.ray_internals import actor_record
 from tests.support.soon import SOON_S, until

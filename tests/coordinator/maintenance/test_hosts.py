@@ -9,8 +9,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from ray.exceptions import ActorUnavailableError
 
-from paxos_ray.coordinator.maintenance import host_environments, host_probes, hosts
-from paxos_ray.coordinator.maintenance.host_moves import HostMoves
+from paxos_ray.coordinator.maintenance import host_environments, host_losses, hosts
+from paxos_ray.coordinator.maintenance.host_placement import HostMoves
 from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.relaying.witnesses import Verdict
 from paxos_ray.retry import Backoff
@@ -30,8 +30,8 @@ def test_a_supervisor_that_was_cut_off_does_not_blame_its_hosts(monkeypatch):
         network.is_cut = False
 
     probe = AsyncMock(side_effect=lambda *_: not network.is_cut)
-    monkeypatch.setattr(host_probes, "process_answers", probe)
-    probes = host_probes.HostProbes(router(ask=read_after_healing))
+    monkeypatch.setattr(host_losses, "process_answers", probe)
+    probes = host_losses.HostProbes(router(ask=read_after_healing))
     assert asyncio.run(probes.lives(("host", 1)))
     assert probe.call_count == 2
 
@@ -41,10 +41,10 @@ def test_a_supervisor_that_was_cut_off_does_not_blame_its_hosts(monkeypatch):
 def test_a_supervisor_that_has_just_rejoined_needs_the_voters_to_confirm_a_loss(
     monkeypatch, has_rejoined, verdict
 ):
-    monkeypatch.setattr(host_probes, "process_answers", AsyncMock(return_value=False))
+    monkeypatch.setattr(host_losses, "process_answers", AsyncMock(return_value=False))
     relay = router(majority_s=2.0 if has_rejoined else math.inf)
     relay.links.ask_voters = AsyncMock(return_value=verdict)
-    lives = asyncio.run(host_probes.HostProbes(relay).lives(("host", 1)))
+    lives = asyncio.run(host_losses.HostProbes(relay).lives(("host", 1)))
     assert lives is (has_rejoined and verdict is not Verdict.LOST)
 
 
@@ -55,7 +55,7 @@ def test_a_broken_connection_to_a_running_host_does_not_remove_it(monkeypatch, h
     monkeypatch.setattr(hosts, "HostPeer", lambda *_: Mock(introduce=Mock(remote=introduce)))
     monkeypatch.setattr(hosts, "HostEvents", Mock())
     monkeypatch.setattr(hosts, "INTRODUCTION_TIMEOUT_S", 0.01)
-    monkeypatch.setattr(host_probes, "process_answers", AsyncMock(return_value=True))
+    monkeypatch.setattr(host_losses, "process_answers", AsyncMock(return_value=True))
     supervisor = hosts.HostSupervisor(router(), Mock(), addresses={"h-1": ("host", 1)})
     supervisor._joined = {"h-1"} if has_joined else set()
     supervisor._groups["carts"] = Mock(hosts=[Mock(outdated=False)])
@@ -68,7 +68,7 @@ def test_a_broken_connection_to_a_running_host_does_not_remove_it(monkeypatch, h
 def test_a_suspect_is_removed_without_rays_control_service(monkeypatch):
     monkeypatch.setattr(hosts, "HostEvents", Mock())
     monkeypatch.setattr(hosts, "find_named", Mock(side_effect=OSError("the head is down")))
-    monkeypatch.setattr(host_probes, "process_answers", AsyncMock(return_value=False))
+    monkeypatch.setattr(host_losses, "process_answers", AsyncMock(return_value=False))
     supervisor = hosts.HostSupervisor(router(), Mock(), {"h-1": ("host", 1)})
     supervisor._ask = ask = AsyncMock()
     asyncio.run(supervisor._keep("carts", "h-1", 1, has_joined=True))
@@ -83,7 +83,7 @@ def test_a_briefed_host_is_removed_without_rays_control_service_after_a_failed_a
     monkeypatch.setattr(hosts, "INTRODUCTION_TIMEOUT_S", 0.01)
     monkeypatch.setattr(hosts, "POLL_INTERVAL_S", 0.0)
     monkeypatch.setattr(hosts, "actor_record", AsyncMock(side_effect=OSError("the head is down")))
-    monkeypatch.setattr(host_probes, "process_answers", AsyncMock(return_value=False))
+    monkeypatch.setattr(host_losses, "process_answers", AsyncMock(return_value=False))
     electing = router(ask=AsyncMock(side_effect=[TimeoutError, None]))
     electing.links.ask_voters = AsyncMock(return_value=Verdict.LOST)
     briefed = {"h-1": ("host", 1)}
@@ -115,7 +115,7 @@ def test_a_host_that_is_pending_on_a_lost_node_is_replaced(monkeypatch):
     monkeypatch.setattr(hosts, "INTRODUCTION_TIMEOUT_S", 0.01)
     monkeypatch.setattr(hosts, "actor_record", AsyncMock(return_value=Mock(node="a")))
     monkeypatch.setattr(hosts, "raylet_address", AsyncMock(return_value=("a", 1)))
-    monkeypatch.setattr(host_probes, "process_answers", probe := AsyncMock(side_effect=[1, 0, 0]))
+    monkeypatch.setattr(host_losses, "process_answers", probe := AsyncMock(side_effect=[1, 0, 0]))
     membership = Mock(nodes=Mock(all=[Node(id, "", "", 1.0) for id in "ab"]))
     supervisor = hosts.HostSupervisor(router(), membership)
     supervisor._needs["carts"], supervisor._ask = Needs(), AsyncMock()
@@ -135,7 +135,7 @@ def test_a_host_without_an_introduction_is_given_up_only_when_probes_fail(
     records = chain([Mock(address=None)], repeat(Mock()))  # at first, Ray does not give the port
     monkeypatch.setattr(hosts, "actor_record", AsyncMock(side_effect=records))
     monkeypatch.setattr(
-        host_probes, "process_answers", probe := AsyncMock(side_effect=[1, 0, 1, 0, 0])
+        host_losses, "process_answers", probe := AsyncMock(side_effect=[1, 0, 1, 0, 0])
     )
 
     async def main() -> None:

@@ -7,9 +7,9 @@ import pytest
 
 from paxos_ray.coordinator.membership import nodes as nodes_module
 from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.launches import RateLimit
 from paxos_ray.coordinator.membership.nodes import CONFIRMED_S, MIN_NODE_AGE_S, SHUN_S, Nodes
 from paxos_ray.coordinator.membership.placement import Needs
-from paxos_ray.coordinator.membership.rate_limit import RateLimit
 from paxos_ray.wire.labels import NODE_ID, selects
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Settings

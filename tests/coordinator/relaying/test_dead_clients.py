@@ -11,7 +11,7 @@ import ray
 
 import paxos_ray
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.coordinator.relaying import dead_clients
+from paxos_ray.coordinator.relaying import lines
 from paxos_ray.transport import relay_lines
 from paxos_ray.transport.peer import try_connect
 from paxos_ray.transport.process_exits import EXIT_TIMEOUT_S
@@ -189,7 +189,7 @@ def test_locks_stay_while_the_holder_or_a_subprocess_may_be_running(island):
         for case in "daemon", "earlier child", "finished child":
             os.kill(pids[case], signal.SIGKILL)
         island.lock("finished child").acquire(timeout_s=SOON_S)
-        time.sleep(dead_clients.WATCH_S + 2 * EXIT_TIMEOUT_S)
+        time.sleep(lines.WATCH_S + 2 * EXIT_TIMEOUT_S)
         assert [case for case in cases if island.lock(case).holder() is None] == []
     finally:
         for pid in *survivors, pids["paused"]:
@@ -206,7 +206,7 @@ def test_a_lock_stays_for_a_process_that_an_earlier_child_starts_later(island):
     try:
         ray.kill(holder)
         with pytest.raises(paxos_ray.TimedOut):
-            island.lock("grandchild").acquire(timeout_s=dead_clients.WATCH_S)
+            island.lock("grandchild").acquire(timeout_s=lines.WATCH_S)
     finally:
         os.kill(survivor, signal.SIGKILL)
 
@@ -219,6 +219,6 @@ def test_another_node_is_checked_by_a_task():
     ray.kill(dead)
 
     def check():
-        return asyncio.run(dead_clients._await_exits_in_task(node, [*trees, in_container]))
+        return asyncio.run(lines._await_exits_in_task(node, [*trees, in_container]))
 
     assert until(lambda: any(exits := check()) and exits) == [False, True, False]

@@ -8,8 +8,7 @@ import pytest
 from ray.exceptions import ActorDiedError, RayTaskError
 
 from paxos_ray import IslandEvent
-from paxos_ray.coordinator.relaying.event_log import EventLog
-from paxos_ray.coordinator.relaying.isolation import event_id, new_observer
+from paxos_ray.coordinator.relaying.event_log import EventLog, event_id, new_observer
 from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.narrator import Narrator

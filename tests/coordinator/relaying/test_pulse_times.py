@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from paxos_ray import Position
-from paxos_ray.coordinator.relaying.pulse_times import MIN_ANNOUNCE_DELAY_S, SAMPLES, PulseTimes
+from paxos_ray.coordinator.relaying.citizen_calls import MIN_ANNOUNCE_DELAY_S, SAMPLES, PulseTimes
 from paxos_ray.machines import encode_batch
 from paxos_ray.wire.messages import WRITE
 from tests.support.fake_cluster import FakeCluster, longest_write, simulated_loop, write

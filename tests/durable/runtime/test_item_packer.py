@@ -11,8 +11,7 @@ from paxos_ray.durable.host.turns import packing
 from paxos_ray.durable.runtime.item_packer import ItemPacker
 from paxos_ray.handles import large_map
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
-from paxos_ray.testing.local.large_values import LocalValueStores
-from paxos_ray.testing.local.server import LocalServer
+from paxos_ray.testing.local.server import LocalServer, LocalValueStores
 from tests.durable.packed_blocks import BLOCK_BYTES, SMALL, Blocks, block, expected, pack_sizes
 from tests.support.soon import SOON_S, until
 

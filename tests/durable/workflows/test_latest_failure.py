@@ -3,7 +3,7 @@
 import pytest
 
 from paxos_ray import context, workflow
-from paxos_ray.cli.ui.open_runs import _latest_rows, run_link
+from paxos_ray.cli.ui.monitor import _latest_rows, run_link
 from paxos_ray.durable.status import alarms_of, describe_latest_failure
 from paxos_ray.island.viewer import Viewer
 from paxos_ray.machines.actors.calls import Store

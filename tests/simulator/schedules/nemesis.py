@@ -7,8 +7,8 @@ changes. It injects only faults that an island must survive. See `may_stop`.
 from collections.abc import Callable, Iterator, Sequence
 from random import Random
 
+from paxos_ray.core.census import ReplicationTree
 from paxos_ray.core.government import Government
-from paxos_ray.core.replication_tree import ReplicationTree
 from tests.simulator.schedules.drivers import EntryClients, SimulatedCoordinator
 from tests.simulator.schedules.fault_budget import known_governments, may_stop
 from tests.simulator.schedules.plan import SchedulePlan, slow, stormy

@@ -11,8 +11,14 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli import cluster, folders, options, secret
-from paxos_ray.cli.demo.text import chunks, sample_text
-from paxos_ray.cli.demo.word_count import CITIZENS, DemoFindings, Milestone, WordCount
+from paxos_ray.cli.commands.word_count import (
+    CITIZENS,
+    DemoFindings,
+    Milestone,
+    WordCount,
+    chunks,
+    sample_text,
+)
 from paxos_ray.cli.encodings import read_text
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import ClusterAddress, Json, Record, number

@@ -1,5 +1,7 @@
 """Decides when a citizen scrubs its files and records the progress.
 
+A scrub removes the remaining bytes of erased actors. `scrub_steps` does the work.
+
 The state stores the position of the latest erasure, and the `ScrubRecord` stores the latest one
 that was scrubbed. A citizen that restarts, returns or joins can therefore tell whether it has work
 to do. Erasures that arrive during a scrub never delay it; they are batched into the next one.
@@ -8,22 +10,27 @@ to do. Erasures that arrive during a scrub never delay it; they are batched into
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from sys import maxsize
 from typing import NamedTuple
 
 from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.event_copy import EventCopy
 from paxos_ray.citizen.persistence import Persistence
-from paxos_ray.citizen.scrubbing.earlier_releases import with_earlier_release
-from paxos_ray.citizen.scrubbing.files import Blocked, FileScrub, Superseded
-from paxos_ray.citizen.scrubbing.stored_replies import ReplyWatch
+from paxos_ray.citizen.scrub_steps import Blocked, FileScrub, Superseded
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.value_service import ValueService
 from paxos_ray.core import Position
 from paxos_ray.core.log import NOTHING
+from paxos_ray.machines import Malformed
+from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.machines.actors.turns.callers import ActorCallers, ReplyKey
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import Batch, decode
+from paxos_ray.machines.stored.file import UnreadableState
+from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.storage.file import decode_options
 from paxos_ray.storage.scrub_record import ScrubRecord, read_record, write_record
 from paxos_ray.wire.errors import PaxosError, StorageError
@@ -47,6 +54,72 @@ the replica was added to repair.
 
 RETRY_DELAY_S = 10.0
 _POLL_INTERVAL_S = 0.25
+
+_ERASE = f"{ActorStore.kind}.erase"
+
+
+class ReplyWatch:
+    """Tracks the stored replies that may contain an erased actor's data.
+
+    A reply stays in the state until its caller confirms it, and it records only its actor's slot. A
+    scrub is therefore complete only if it starts after all of that slot's earlier replies are gone.
+
+    Watches the stored replies in a newly loaded state.
+
+    Hold the citizen's lock to create it, but not to call its methods, which can raise `Blocked`.
+    """
+
+    def __init__(self, state: CitizenState, record: ScrubRecord) -> None:
+        self._state = state
+        # Snapshots do not record which slots had erasures.
+        self._loaded_erasure = state.applied_log.replica.erased_at or NOTHING
+        if not record.is_presumed:
+            self._loaded_erasure = max(self._loaded_erasure, record.erased)
+        self._noted_erasure = NOTHING
+        self._replies: list[tuple[str, ReplyKey]] = []  # (group, key) pairs
+
+    def note(self, target: ScrubRecord) -> None:
+        """Record the currently stored replies, once per erasure."""
+        if target.is_presumed or target.erased <= self._noted_erasure:
+            return
+        erased_after = target.scrubbed if target.scrubbed >= self._loaded_erasure else None
+        with self._state.lock:
+            kinds = self._state.applied_log.replica.objects()
+        replies: list[tuple[str, ReplyKey]] = []
+        for group in (name for name, kind in kinds.items() if kind == ActorStore.kind):
+            with self._callers_of(group) as callers:
+                ids = [] if callers is None else callers.ids()
+            for id in ids:
+                with self._callers_of(group) as callers:
+                    if callers is not None:
+                        replies += [(group, key) for key in callers.data_keys(id, erased_after)]
+        self._replies = replies
+        self._noted_erasure = target.erased
+
+    def problem(self, target: ScrubRecord) -> str | None:
+        """Describe a recorded reply that is still stored, or return None if there is none."""
+        self.note(target)
+        while self._replies:
+            group, key = self._replies[-1]
+            with self._callers_of(group) as callers:
+                if callers is not None and callers.has_replies(key):
+                    return (
+                        f"a process has not confirmed its replies from {group!r}. Start that "
+                        "group's hosts, or restart the processes that called it"
+                    )
+            self._replies.pop()
+        return None
+
+    @contextmanager
+    def _callers_of(self, group: str) -> Iterator[ActorCallers | None]:
+        with self._state.lock:
+            if not self._state.legislator.stateful:
+                raise Blocked("it is waiting for a copy of the state")
+            store = self._state.applied_log.replica.standard(group, ActorStore)
+            try:
+                yield None if store is None else store.callers
+            except UnreadableState:
+                raise Blocked("its state file cannot be read") from None
 
 
 class RebuildLimits(NamedTuple):
@@ -336,3 +409,46 @@ class Scrubber:
                     self._saved = record
                 except StorageError as error:
                     log.warning("the scrub's progress cannot be recorded: %s", error)
+
+
+def with_earlier_release(record: ScrubRecord, log: AppliedLog, is_restart: bool) -> ScrubRecord:
+    """Return `record` updated with anything an earlier release may have left behind.
+
+    Determines what needs scrubbing in a state that predates `Feature.SCRUB`.
+
+    Release 0.15 kept no record of its erasures, so the only evidence is the stored stream history
+    and the IDs of erased runs.
+
+    The state in `log` comes from this citizen's own files if `is_restart` is true, and from a donor
+    otherwise.
+    """
+    replica = log.replica
+    if replica.level >= Feature.SCRUB:
+        return record
+    erasures = (entry.position for entry in log.tail.records() if _is_erasure(entry.body))
+    erased = max(erasures, default=NOTHING)
+    has_actors = ActorStore.kind in replica.objects().values()
+    if erased == NOTHING and not has_actors and replica.applied != NOTHING:
+        return record
+    record = record._replace(
+        is_citizen_file_old=record.is_citizen_file_old or is_restart,
+        is_state_file_old=replica.is_in_file,
+    )
+    if erased > record.erased:
+        return record._replace(erased=erased, is_presumed=False)
+    if replica.level >= Feature.ERASURE and log.tail.earliest > record.erased:
+        is_presumed = record.is_presumed or record.scrubbed >= record.erased
+        stores = (replica.standard(name, ActorStore) for name in replica.objects())
+        if any(store is not None and store.has_erased_runs for store in stores):
+            is_presumed = False
+        return record._replace(erased=log.tail.earliest, is_presumed=is_presumed)
+    return record
+
+
+def _is_erasure(body: object) -> bool:
+    if type(body) is bytes and _ERASE.encode() in body:
+        with suppress(Malformed):
+            batch = decode(body)
+            if isinstance(batch, Batch):
+                return any(method == _ERASE for _, method, _ in batch.operations)
+    return False

@@ -22,16 +22,17 @@ from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.event_loop import Waker
 from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
 from paxos_ray.client.outages import timed_out
-from paxos_ray.client.reads.read_batches import (
+from paxos_ray.client.read_batches import (
     BatchCall,
     Consistency,
     Read,
     ReadBatch,
     ReadQueue,
+    ReadReplica,
+    ReadReplicas,
     first_answers,
     is_unknown,
 )
-from paxos_ray.client.reads.replicas import ReadReplica, ReadReplicas
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import BATCH, deliver
 from paxos_ray.core.log import NOTHING

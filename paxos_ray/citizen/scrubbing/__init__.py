@@ -1,1 +1,0 @@
-"""Removes the remaining bytes of erased actors from a citizen's files."""

@@ -1,1 +1,0 @@
-"""`paxos-ray demo`: counts words on an island while killing the leader and scaling."""

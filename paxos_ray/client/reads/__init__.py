@@ -1,1 +1,0 @@
-"""Session and eventual reads, which the client sends to citizens directly."""

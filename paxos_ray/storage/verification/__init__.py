@@ -1,1 +1,0 @@
-"""Checks backups and archives without unpickling them."""
