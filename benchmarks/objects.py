@@ -26,7 +26,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines import Operation, Replica, encode_batch, encode_open, value_of
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.operations import REGISTRY
-from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.user_code.by_value import pack
 
 LARGE = 100 << 20
 KEYS = 400_000  # a dict with this many keys has about the same size when pickled

@@ -12,7 +12,7 @@ from benchmarks.report import Report
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import Replica, encode_batch, encode_open
-from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.user_code.by_value import pack
 
 LIFETIME_MS = 60_000
 """An island's default session lifetime."""

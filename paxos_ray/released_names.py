@@ -100,6 +100,9 @@ citizen.storing             citizen.legacy_methods              Storing=FormerCi
 client.answer               client.ready_response               Answer
 client.link                 client.interfaces                   CallFailed ConnectionLost NoAnswer
 client.link                 client.interfaces                   ProcessEnded ProcessLost
+durable.code.task_errors    machines.user_code.exceptions       _Unregistered
+durable.code.text_loading   machines.user_code.text_loading     current evaluate make_function
+durable.code.text_loading   machines.user_code.text_loading     module_with set_variables
 durable.host.state_pickling durable.states.state_pickling       _NoFinalizer stored_code
 durable.step_processes      durable.runtime.step_processes      StepJob
 durable.workflows.contexts  durable.workflow_contexts.run       RunContext
@@ -110,12 +113,20 @@ handles.waiting             handles.steps                       NotSent
 machines.barrier            machines.standard.barrier           Barrier
 machines.counter            machines.standard.counter           Counter
 machines.election           machines.standard.election          Election
-machines.exceptions         machines.pickling.exceptions        _remade
+machines.exceptions         machines.user_code.exceptions       _remade
 machines.journal            machines.replica.log_entries        LogEntry LogOperation
 machines.likeness           machines.pickling.structural_digest _Empty
 machines.list               machines.standard.list              List
 machines.lock               machines.standard.lock              Lock
 machines.map                machines.standard.map               Map
+machines.pickling.by_name   machines.user_code.by_name          fill_function inner_function
+machines.pickling.by_name   machines.user_code.by_name          named_member
+machines.pickling.by_name   machines.user_code.stored_code      load_code
+machines.pickling.changed_classes machines.user_code.changed_classes Mismatch
+machines.pickling.exceptions machines.user_code.exceptions      _AlsoOperationFailed
+machines.pickling.outlines  machines.user_code.outlines         stand_in
+machines.pickling.stored_code machines.user_code.stored_code    refuse
+machines.pickling.structural_digest machines.user_code.digests.structural_digest _Empty
 machines.queue              machines.standard.queue             Queue
 machines.replica            machines.replica.replica            Applied Replica
 machines.replicated         machines.classes.decorators         query replicated
@@ -123,8 +134,8 @@ machines.semaphore          machines.standard.semaphore         Semaphore
 machines.sequence           machines.standard.sequence          Sequence
 machines.set                machines.standard.set               Set
 machines.standard           machines.standard.base              Standard
-machines.travel             machines.pickling.by_value          add_former_names resolve
-machines.travel             machines.pickling.by_value          start_sharing
+machines.travel             machines.user_code.by_value         add_former_names resolve
+machines.travel             machines.user_code.by_value         start_sharing
 simulation.diagram          recording.diagram                   Diagram
 simulation.guarantees       simulation.histories.read_guarantees Broken
 simulation.histories        simulation.histories.history        HistoryRecorder InvalidHistory

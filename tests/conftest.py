@@ -21,7 +21,7 @@ import ray
 from hypothesis import HealthCheck, Phase, settings
 from ray._private import auto_init_hook
 
-from paxos_ray.machines.pickling import user_modules
+from paxos_ray.machines.user_code import user_modules
 from tests.support import gate_parts, quick_suite
 from tests.support.bytecode import compile_share
 from tests.support.early_failures import EarlyFailures

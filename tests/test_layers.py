@@ -56,10 +56,8 @@ PUBLIC |= {"paxos_ray.machines.actors.schema.step_phases"}
 # The extras import the public API. Only the router follows a group by its names.
 FOR_EXTRAS = {"paxos_ray", "paxos_ray.island.group_room", "paxos_ray.remote_clients.named_groups"}
 # Any layer may have a module-level lock, or read a signature.
-FOR_ALL = {"paxos_ray.system.fork_safety", "paxos_ray.machines.pickling.annotations"}
+FOR_ALL = {"paxos_ray.system.fork_safety", "paxos_ray.machines.user_code.annotations"}
 PUBLIC |= FOR_ALL
-# The router validates with classes that Ray may have pickled.
-FOR_EXTRAS |= {"paxos_ray.machines.pickling.stripped_classes"}
 FOR_EXTRAS |= FOR_ALL
 
 # The subpackages of a layer, from the lowest up. One may import those before it.
@@ -67,7 +65,7 @@ SUBPACKAGES = {
     "machines": (
         "paging",
         "values",
-        "pickling",
+        "user_code",
         "stored",
         "standard",
         "actors",
@@ -99,6 +97,18 @@ STORE += ("calls", "starts")  # for its callers
 
 # The same for the simulator in `tests`.
 SIMULATOR = ("world", "schedules", "workloads", "scenario", "exhaustive", "commands")
+
+# The same for users' code and values.
+USER_CODE = (
+    # reading code
+    *("applications", "user_modules", "annotations", "bytecode", "function_text", "stored_code"),
+    *("layouts", "digests", "imports", "field_defaults"),
+    # loading and pickling it
+    *("old_formats", "loader", "outlines", "reductions", "by_name", "reducer", "by_value"),
+    # what uses the pickles
+    *("database_rows", "changed_classes", "exceptions", "text_fingerprint", "text_loading"),
+    *("pickled_names", "checks"),
+)
 
 KNOWS_RAY = {"transport", "citizen", "hosting", "coordinator", "island", "embedding", "chaos"}
 KNOWS_RAY |= {"remote_clients", "gateway"}
@@ -261,7 +271,10 @@ def test_subpackages_import_only_lower_ones(layer: str, imports: dict[str, set[s
     assert upward_imports(ranks, imports) == []
 
 
-@pytest.mark.parametrize(("package", "order"), [("durable", DURABLE), ("machines.actors", STORE)])
+@pytest.mark.parametrize(
+    ("package", "order"),
+    [("durable", DURABLE), ("machines.actors", STORE), ("machines.user_code", USER_CODE)],
+)
 def test_parts_import_only_lower_ones(
     package: str, order: tuple[str, ...], imports: dict[str, set[str]]
 ) -> None:

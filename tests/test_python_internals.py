@@ -36,26 +36,20 @@ from paxos_ray.durable.data.values import plain_pickle
 from paxos_ray.durable.inspection import load_without_code
 from paxos_ray.durable.runtime.event_loops.turn_loop import _TurnLoop
 from paxos_ray.durable.runtime.steps.awaited_references import report_cancelled_waits
-from paxos_ray.durable.states import pickled_names
 from paxos_ray.durable.states.class_table import ClassTable
 from paxos_ray.durable.states.state_pickling import StateLoader, named_functions, reduce_slotted
 from paxos_ray.durable.workflows.futures import RunTask
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.lines.connection import RECEIVE_BYTES, LineEnd
 from paxos_ray.machines.operations import may_deploy
-from paxos_ray.machines.pickling import by_value
-from paxos_ray.machines.pickling.by_value import (
-    Catalogue,
-    count_arguments,
-    pack,
-    pack_class,
-    pack_function,
-)
-from paxos_ray.machines.pickling.changed_classes import FieldMatcher, Mismatch
-from paxos_ray.machines.pickling.class_loader import ClassLoader, key_of, load_class
-from paxos_ray.machines.pickling.converted import reduce_converted
-from paxos_ray.machines.pickling.fingerprint import fingerprint
-from paxos_ray.machines.pickling.layouts import layout_of, layouts_in
+from paxos_ray.machines.user_code import by_value, pickled_names
+from paxos_ray.machines.user_code.applications import key_of
+from paxos_ray.machines.user_code.by_value import Catalogue, pack, pack_class, pack_function
+from paxos_ray.machines.user_code.changed_classes import FieldMatcher, Mismatch
+from paxos_ray.machines.user_code.digests.fingerprint import fingerprint
+from paxos_ray.machines.user_code.layouts import layout_of, layouts_in
+from paxos_ray.machines.user_code.loader import ClassLoader, load_class
+from paxos_ray.machines.user_code.reductions.common import count_arguments, reduce_converted
 from paxos_ray.machines.values.paged_snapshot import _FreedWhenWritten
 from paxos_ray.wire.codec import PickleSink, seal_into
 from paxos_ray.wire.fields import _Reducers

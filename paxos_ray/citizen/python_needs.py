@@ -12,9 +12,9 @@ from typing import Any
 
 from paxos_ray.machines.actors.schema.run_rows import FINAL, RunKey, RunVersion
 from paxos_ray.machines.actors.store import ActorStore
-from paxos_ray.machines.pickling.stored_code import PYTHON
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.standard.table import Table
+from paxos_ray.machines.user_code.stored_code import PYTHON
 
 _ROWS_PER_LOOK = 2_000  # limits how long one look at a table holds the citizen's lock
 
@@ -100,7 +100,7 @@ class PythonNeeds:
     def _searches_for_runs(
         self, group: str, store: ActorStore, number: int, deployment: Any
     ) -> Iterator[_Search]:
-        from paxos_ray.durable.code.other_pythons import can_run
+        from paxos_ray.durable.code.versions import can_run
 
         def is_pinned_here(key: RunKey, row: RunVersion) -> bool:
             is_pinned = row.is_pinned and row.version == number
@@ -116,7 +116,7 @@ class PythonNeeds:
             )
 
     def _searches_for_actors(self, group: str, deployment: Any) -> Iterator[_Search]:
-        from paxos_ray.durable.code.other_pythons import can_run_migration
+        from paxos_ray.durable.code.versions import can_run_migration
         from paxos_ray.durable.data.deployment_fields import Migration
 
         for migration in map(Migration._make, deployment["migrations"]):

@@ -12,7 +12,7 @@ from paxos_ray.client.outages import timed_out
 from paxos_ray.client.program_end import end_daemon_thread, suspend_daemon_task
 from paxos_ray.client.steps import waits_through_outage
 from paxos_ray.machines.errors import UnknownObject
-from paxos_ray.machines.pickling.changed_classes import receiver
+from paxos_ray.machines.user_code.changed_classes import receiver
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.procession.wakeup import Wakeup
 from paxos_ray.released_names import keep_names

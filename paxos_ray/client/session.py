@@ -23,8 +23,8 @@ from paxos_ray.machines import (
     encode_batch,
     value_of,
 )
-from paxos_ray.machines.pickling.changed_classes import receiver
 from paxos_ray.machines.replies import ERROR, RAISED
+from paxos_ray.machines.user_code.changed_classes import receiver
 from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown
 
 BATCH = 2_000

@@ -54,8 +54,8 @@ from paxos_ray.machines.errors import (
     UnknownMethod,
 )
 from paxos_ray.machines.operations import Operation, without_key
-from paxos_ray.machines.pickling.annotations import cached_signature
-from paxos_ray.machines.pickling.applications import Application, turn_imports
+from paxos_ray.machines.user_code.annotations import cached_signature
+from paxos_ray.machines.user_code.applications import Application, turn_imports
 from paxos_ray.machines.values.argument_kinds import PLAIN
 from paxos_ray.machines.values.checks import Duration, milliseconds, native, text
 from paxos_ray.wire.errors import InvalidArgument

@@ -89,7 +89,7 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.operations import KEYED, Operation, with_key
-from paxos_ray.machines.pickling.by_value import Catalogue
+from paxos_ray.machines.user_code.by_value import Catalogue
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.wire.errors import InvalidArgument, PaxosError
 

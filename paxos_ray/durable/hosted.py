@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.errors import InvalidClass
-from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.user_code.annotations import signature_of
 
 Hook = Callable[[], AbstractContextManager[Any]]
 

@@ -25,9 +25,8 @@ from paxos_ray.machines.actors.schema.answers import Inspection, ListedMessage, 
 from paxos_ray.machines.actors.schema.cron_rows import unpack_times
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
 from paxos_ray.machines.actors.schema.rows import parser_of
-from paxos_ray.machines.pickling.by_value import Key
-from paxos_ray.machines.pickling.hidden_fields import hidden_fields_in
-from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.machines.user_code.applications import Key
+from paxos_ray.machines.user_code.layouts import Layout, hidden_fields_in
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 _IMPORTABLE_NAMES = {

@@ -10,7 +10,7 @@ from paxos_ray.machines.actors.schema.retention_rows import (
     DEFAULT_KEEP_S,
 )
 from paxos_ray.machines.errors import UnknownObject
-from paxos_ray.machines.pickling.code_observers import Observer, observing, on_packed
+from paxos_ray.machines.user_code.reducer import Observer, observing, on_packed
 from paxos_ray.machines.values.checks import Duration, flag, seconds, text
 from paxos_ray.wire.errors import InvalidArgument
 

@@ -95,7 +95,7 @@ def _has_breakpoint(code: ProgramCode) -> bool:
 
     Adding one counts as an edit, but must not open a debugger for each waiting run.
     """
-    from paxos_ray.machines.pickling.bytecode import nested_code
+    from paxos_ray.machines.user_code.bytecode import nested_code
 
     return any(
         _BREAKPOINT_NAMES.intersection(block.co_names)

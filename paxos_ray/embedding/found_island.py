@@ -10,7 +10,7 @@ from paxos_ray.durable.actors import Actors
 from paxos_ray.durable.runtime.ray_parent import is_ray_connected
 from paxos_ray.island.island import Island, attach_on_ray, embedded_islands
 from paxos_ray.machines.errors import InvalidClass
-from paxos_ray.machines.pickling.applications import is_importing_stored_version, refuse_in_import
+from paxos_ray.machines.user_code.applications import is_importing_stored_version, refuse_in_import
 from paxos_ray.wire.signing import credentials_of
 
 

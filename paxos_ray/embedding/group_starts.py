@@ -15,7 +15,7 @@ from enum import Enum, auto
 from traceback import walk_stack
 from typing import Final
 
-from paxos_ray.durable.code.group_variables import describe_missing
+from paxos_ray.durable.code.program_hosts import describe_missing
 from paxos_ray.embedding.reloaders import is_reloader
 from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.machines.values.reprs import escaped

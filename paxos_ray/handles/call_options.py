@@ -14,7 +14,7 @@ from inspect import Parameter
 from typing import Any, Literal, TypedDict, cast
 
 from paxos_ray.client.read_batches import Consistency
-from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.values.checks import Duration
 
 _RAY_ADVICE = {

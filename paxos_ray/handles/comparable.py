@@ -6,7 +6,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import is_same_island
 from paxos_ray.machines.classes.running_method import in_workflow, level_of_method
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.pickling.by_value import is_unpacking
+from paxos_ray.machines.user_code.by_value import is_unpacking
 
 
 class Comparable:

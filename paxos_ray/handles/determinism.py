@@ -17,9 +17,9 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from paxos_ray.machines.classes.decorators import hooks_of, methods_of, options_of
-from paxos_ray.machines.pickling.bytecode import imported_by, nested_code
-from paxos_ray.machines.pickling.structural_digest import cell_content, examine_class
-from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
+from paxos_ray.machines.user_code.bytecode import imported_by, nested_code
+from paxos_ray.machines.user_code.digests.structural_digest import cell_content, examine_class
+from paxos_ray.machines.user_code.user_modules import including_package_of, is_user_module
 from paxos_ray.wire.errors import NotDeterministic
 
 _CLOCK = "use context().now"

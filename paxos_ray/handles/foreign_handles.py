@@ -14,7 +14,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandClient, IslandId
 from paxos_ray.machines.classes.running_method import in_workflow
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.pickling.by_value import Reduce, pack_with_code, refuse_object_ref
+from paxos_ray.machines.user_code.by_value import Reduce, pack_with_code, refuse_object_ref
 
 log = logging.getLogger("paxos_ray")
 

@@ -14,8 +14,8 @@ from paxos_ray.handles.idempotency import IdempotencyKey, takes_key
 from paxos_ray.handles.map import Map
 from paxos_ray.handles.objects import check_name
 from paxos_ray.machines.errors import InvalidArguments, format_error
-from paxos_ray.machines.pickling.changed_classes import receiver
-from paxos_ray.machines.pickling.unpickling import loads_in_place
+from paxos_ray.machines.user_code.changed_classes import receiver
+from paxos_ray.machines.user_code.loader import loads_in_place
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline

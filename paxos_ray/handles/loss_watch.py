@@ -28,8 +28,8 @@ from paxos_ray.handles.grants import (
 from paxos_ray.handles.steps import Steps, ask
 from paxos_ray.handles.watch import follow_events
 from paxos_ray.machines.errors import NotHeld, WrongKind
-from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.replica.registry import RETIRED
+from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown, PaxosError
 

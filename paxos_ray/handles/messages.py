@@ -28,8 +28,8 @@ from paxos_ray.machines.operations import (
     unqualified,
     without_key,
 )
-from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.standard.backlog import MAX_REVIVED, ListedLetter
+from paxos_ray.machines.user_code.by_value import unpack
 from paxos_ray.machines.values.checks import Duration, integer
 
 TIMEOUT_S = DefaultLimit(120)

@@ -44,8 +44,8 @@ from paxos_ray.machines.actors.schema.turn_keys import DELETES, IS_OVERWRITE
 from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.operations import REGISTRY, unqualified
-from paxos_ray.machines.pickling.result_size import result_size
 from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.user_code.digests.structural_digest import result_size
 from paxos_ray.machines.values.checks import Duration, milliseconds, seconds
 from paxos_ray.machines.values.sizes import MAX_NAME_LENGTH
 from paxos_ray.system import real_time

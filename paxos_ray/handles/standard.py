@@ -40,8 +40,8 @@ from paxos_ray.machines import Context, Operation, Standard
 from paxos_ray.machines.classes.running_method import in_replicated_method, in_workflow
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import qualified
-from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.standard.method_spec import MethodSpec
+from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.convert import is_about_model
 from paxos_ray.wire.errors import NoQuorum, PaxosError, TimedOut

@@ -9,9 +9,8 @@ from paxos_ray.machines.classes.deployed_class import PYTHON, fingerprints_of
 from paxos_ray.machines.classes.upgrade import Comparison
 from paxos_ray.machines.classes.upgrade_history import MigrationRecord, UpgradeHistory
 from paxos_ray.machines.errors import ClassNeeded, MigrationChanged
-from paxos_ray.machines.pickling.fingerprint import base_of
-from paxos_ray.machines.pickling.migration_identity import migration_name, own_code
-from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.user_code.digests.fingerprint import base_of, migration_name, own_code
+from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
 
 log = logging.getLogger("paxos_ray")
 

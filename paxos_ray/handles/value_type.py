@@ -16,7 +16,7 @@ from pydantic_core import to_jsonable_python
 
 from paxos_ray.handles.typed import UnreadableValue
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass, format_error
-from paxos_ray.machines.pickling.stripped_classes import repair_classes_in
+from paxos_ray.machines.user_code.annotations import repair_classes_in
 from paxos_ray.machines.values.checks import native
 from paxos_ray.machines.values.digest import same
 from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, normalized

@@ -15,8 +15,8 @@ from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source.folders import unpacked
 from paxos_ray.durable.source.loading import describe_failure
 from paxos_ray.durable.source.modules import MainVersion, PrefixedVersion
-from paxos_ray.machines.pickling.applications import refuse_in_import, with_ordinary_names
-from paxos_ray.machines.pickling.bytecode import imported_by
+from paxos_ray.machines.user_code.applications import refuse_in_import, with_ordinary_names
+from paxos_ray.machines.user_code.bytecode import imported_by
 
 
 def main(report: str, description: str) -> NoReturn:

@@ -34,7 +34,7 @@ from paxos_ray.durable.source.modules import (
 )
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.task_pickling import reduce_for_task
-from paxos_ray.machines.pickling.applications import Application, with_ordinary_names
+from paxos_ray.machines.user_code.applications import Application, with_ordinary_names
 from paxos_ray.system.fork_safety import module_lock
 from paxos_ray.system.process_changes import replace
 from paxos_ray.transport import ray_internals

@@ -26,8 +26,7 @@ from paxos_ray import InvalidArgument, InvalidClass, RateGrant
 from paxos_ray.http.problems import NotJson
 from paxos_ray.http.shapes import Shape, declarations_of, is_alias, resolved
 from paxos_ray.http.tenant_keys import TenantKeys, is_blank
-from paxos_ray.machines.pickling.annotations import signature_of
-from paxos_ray.machines.pickling.stripped_classes import repair_classes_in
+from paxos_ray.machines.user_code.annotations import repair_classes_in, signature_of
 
 _MARKERS = params.Depends, params.Header, params.Cookie, params.Path
 

@@ -14,7 +14,7 @@ from paxos_ray.island.island import Island
 from paxos_ray.island.launcher import Launcher
 from paxos_ray.island.names import check_name, directory_of
 from paxos_ray.island.stored_launch import Omitted, for_next_launch, parse_create
-from paxos_ray.machines.pickling.applications import refuse_in_import
+from paxos_ray.machines.user_code.applications import refuse_in_import
 from paxos_ray.machines.values.checks import Duration, flag, integer, milliseconds, seconds
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline

@@ -31,7 +31,7 @@ from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.handles.locks import Lock
 from paxos_ray.island.singleton_start import Start
 from paxos_ray.machines.errors import NotHeld
-from paxos_ray.machines.pickling.annotations import annotations_of, signature_of
+from paxos_ray.machines.user_code.annotations import annotations_of, signature_of
 from paxos_ray.system import process_identity
 from paxos_ray.transport.object_refs import Arguments
 from paxos_ray.transport.ray_calls import as_remote, call_ray, find_named

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
-from paxos_ray.durable.code.group_variables import GroupVariables, SharedEnvironment
+from paxos_ray.durable.code.program_hosts import GroupVariables, SharedEnvironment
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.local.processes import LocalProcesses

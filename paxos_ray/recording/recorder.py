@@ -13,7 +13,7 @@ from typing import Any
 
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.messages import Outcome, Pulse
-from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.recording.encoding import Encoder
 from paxos_ray.recording.files import (
     FORMAT,

@@ -21,7 +21,7 @@ from paxos_ray.embedding.ray_use import LinkWithRay, register_connection
 from paxos_ray.lines.line import Line
 from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.level import OLDEST_SERVED
-from paxos_ray.machines.pickling.user_modules import worker_scripts
+from paxos_ray.machines.user_code.user_modules import worker_scripts
 from paxos_ray.remote_clients.island_proxy import IslandProxy
 from paxos_ray.remote_clients.remote_client import RemoteClient
 from paxos_ray.remote_clients.worker_silence import UNRESPONSIVE_S, unresponsive_message

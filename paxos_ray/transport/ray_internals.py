@@ -25,9 +25,9 @@ from ray.runtime_env import RuntimeEnv
 from ray.util.placement_group import PlacementGroup
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from paxos_ray.machines.pickling import by_value
-from paxos_ray.machines.pickling.annotated_values import reduce_annotated
-from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.user_code import by_value
+from paxos_ray.machines.user_code.annotations import signature_of
+from paxos_ray.machines.user_code.reductions.definitions import reduce_annotated
 from paxos_ray.retry import Deadline
 from paxos_ray.system import command_line
 from paxos_ray.system.process_changes import replace

@@ -17,7 +17,7 @@ from urllib.parse import unquote
 
 from paxos_ray.machines.actors.runs import values as run_values
 from paxos_ray.machines.actors.schema.pack_rows import PACK_HEADER
-from paxos_ray.machines.pickling.by_value import pack_in_parts
+from paxos_ray.machines.user_code.by_value import pack_in_parts
 
 REFERENCES_MAP = run_values.REFERENCES_MAP
 """The name of the map that holds a reference to each large value's `Content`.

@@ -18,7 +18,7 @@ from paxos_ray.citizen.maintenance import Maintenance
 from paxos_ray.machines import ERROR, RAISED, RESULT, Replica
 from paxos_ray.machines.classes import checkpoints, undo
 from paxos_ray.machines.errors import CannotSnapshot
-from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.user_code.by_value import pack
 from tests.citizen.object_process.pairs import Pair
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop

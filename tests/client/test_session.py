@@ -30,8 +30,8 @@ from paxos_ray.machines import (
     Reply,
     decode,
 )
-from paxos_ray.machines.pickling.by_value import pack
-from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.user_code.by_value import pack
+from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
 
 NAME = Position(3, 5)
 

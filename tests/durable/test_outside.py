@@ -5,7 +5,7 @@ import threading
 import pytest
 
 from paxos_ray import step, testing, workflow
-from paxos_ray.machines.pickling.structural_digest import examine_class
+from paxos_ray.machines.user_code.digests.structural_digest import examine_class
 from tests.durable import outside
 from tests.support.soon import until
 

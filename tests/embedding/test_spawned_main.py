@@ -6,7 +6,7 @@ from types import ModuleType
 
 import pytest
 
-from paxos_ray.machines.pickling.user_modules import (
+from paxos_ray.machines.user_code.user_modules import (
     _is_user_module,
     _user_packages,
     loaded_user_modules,

@@ -17,7 +17,7 @@ from tests.support.logged_errors import python_path
 pytestmark = pytest.mark.slow
 
 PRETEND = """
-from paxos_ray.machines.pickling import stored_code
+from paxos_ray.machines.user_code import stored_code
 stored_code.PYTHON = "3.99"
 """
 

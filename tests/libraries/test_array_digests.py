@@ -14,8 +14,7 @@ from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.replay.field_digests import ARRAYS, FieldReader
 from paxos_ray.machines.classes.call_digest import call_digest, content_digest
 from paxos_ray.machines.level import LEVEL, Feature
-from paxos_ray.machines.pickling.result_size import result_size
-from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.user_code.digests.structural_digest import result_size, structural_digest
 from tests.durable import outside
 from tests.durable.conftest import island  # noqa: F401 - a fixture
 from tests.durable.orders import deploy, start  # noqa: F401 - fixtures

@@ -117,7 +117,9 @@ def test_its_nearest_relatives_are_stored(reloading: LocalIsland, kind: str) -> 
 @contextmanager
 def earlier_release() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("paxos_ray.durable.states.unfaithful_pickles._problem_with", lambda _: "")
+        patch.setattr(
+            "paxos_ray.machines.user_code.checks.unfaithful_pickles._problem_with", lambda _: ""
+        )
         patch.setattr("paxos_ray.durable.workflows.journal.VERSION", 4)
         yield
 

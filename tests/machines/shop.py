@@ -5,7 +5,7 @@ from typing import Any
 
 from paxos_ray.machines import Replica, Reply, value_of
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
-from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.user_code.by_value import pack
 
 
 class Shop:

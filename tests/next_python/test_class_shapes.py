@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.machines.pickling.class_shapes.comparison import PICKLERS, STYLES, probe
+from tests.machines.user_code.class_shapes.comparison import PICKLERS, STYLES, probe
 
 
 @pytest.mark.parametrize("style", STYLES)

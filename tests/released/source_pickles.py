@@ -5,8 +5,8 @@ from importlib import import_module
 from pathlib import Path
 
 from paxos_ray.durable.code.text_packing import TextPacker
-from paxos_ray.machines.pickling.applications import Application
-from paxos_ray.machines.pickling.by_value import Catalogue, pack
+from paxos_ray.machines.user_code.applications import Application
+from paxos_ray.machines.user_code.by_value import Catalogue, pack
 from tests.released.paths import run_neutrally
 
 FOLDER = Path(__file__).parent / "source-pickles-1"

@@ -48,7 +48,7 @@ from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deploymen
 from paxos_ray.machines.classes.upgrade import Successor
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, encode_clock, encode_full, with_key
-from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.user_code.by_value import pack
 from tests.durable.source.stores import SourceStore
 from tests.machines.actors.group import KEY, NAME, SLOT, WALL_MS, Store
 from tests.machines.conftest import ScriptedLog

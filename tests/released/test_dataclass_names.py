@@ -14,8 +14,8 @@ import pytest
 
 from paxos_ray.handles import objects
 from paxos_ray.machines.classes import upgrade
-from paxos_ray.machines.pickling import fingerprint
-from paxos_ray.machines.pickling.structural_digest import StructureReader
+from paxos_ray.machines.user_code.digests import fingerprint
+from paxos_ray.machines.user_code.digests.structural_digest import StructureReader
 from paxos_ray.released_names import NAMES
 from paxos_ray.testing import LocalIsland
 from tests.released.evaluation import evaluate, run_here

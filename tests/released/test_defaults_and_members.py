@@ -8,7 +8,7 @@ from typing import NamedTuple
 import pytest
 
 from paxos_ray.durable.workflows.journal import Entry
-from paxos_ray.machines.pickling.layouts import layout_of
+from paxos_ray.machines.user_code.layouts import layout_of
 from tests.released.shop import HERE
 
 pytestmark = pytest.mark.slow

@@ -16,8 +16,8 @@ import paxos_ray
 from paxos_ray.durable.code.deployment import describe_code
 from paxos_ray.durable.runtime.step_processes import StepJob
 from paxos_ray.durable.states import state_pickling
-from paxos_ray.machines.pickling.fingerprint import fingerprint
-from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.user_code.digests.fingerprint import fingerprint
+from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
 from paxos_ray.released_names import NAMES
 from tests.released.evaluation import evaluate, run_here
 from tests.released.installed import COMMITS, SERVED

@@ -6,10 +6,10 @@ from importlib import import_module
 
 import pytest
 
-from paxos_ray.durable.code.text_loading import TextMigration, load_migration
 from paxos_ray.durable.code.text_packing import TextPacker
-from paxos_ray.machines.pickling.applications import Application
-from paxos_ray.machines.pickling.by_value import Catalogue, pack, unpack
+from paxos_ray.machines.user_code.applications import Application
+from paxos_ray.machines.user_code.by_value import Catalogue, pack, unpack
+from paxos_ray.machines.user_code.text_loading import TextMigration, load_migration
 from tests.released.source_pickles import FOLDER
 
 

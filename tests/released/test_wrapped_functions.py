@@ -41,9 +41,8 @@ def to_cents(shop):
 """
 
 PACK = """
-from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.classes.deployed_class import pack, pack_for_deployment
 from paxos_ray.machines.classes.upgrade import successor_of
-from paxos_ray.machines.pickling.by_value import pack
 
 first = *pack_for_deployment(release(1)), pack(((), {}))
 calls = first, tuple(successor_of(release(1, 1), to_cents))

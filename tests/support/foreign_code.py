@@ -2,7 +2,7 @@
 
 import pickle
 
-from paxos_ray.machines.pickling.stored_code import load_code
+from paxos_ray.machines.user_code.stored_code import load_code
 
 
 def without_text(python):

@@ -16,7 +16,7 @@ PARTS = {
     "extended": [],
     "slow": [
         # These need Ray, unlike the other tests in their directories.
-        "machines/pickling/test_http_credentials.py",
+        "machines/user_code/reductions/test_http_credentials.py",
         # These keep each feature of the directories in `thorough` covered, along with their
         # quick and `extended` tests.
         "citizen/object_process/test_citizens.py",

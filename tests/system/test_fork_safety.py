@@ -194,7 +194,7 @@ def test_a_child_pickles_modules_by_name_although_its_parent_is_deploying(tmp_pa
     run(f"""
         sys.path.append({str(tmp_path)!r})
         import cloudpickle, prices
-        from paxos_ray.machines.pickling.by_value import pack_class
+        from paxos_ray.machines.user_code.by_value import pack_class
 
         class Slow:
             def __reduce__(self):

@@ -14,7 +14,7 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.data.deployment_fields import environment_of
 from paxos_ray.durable.status import describe_lost_environment
 from paxos_ray.hosting.host_actor import HostActor
-from paxos_ray.machines.pickling.by_value import unpack
+from paxos_ray.machines.user_code.by_value import unpack
 from paxos_ray.transport.environments import cause_of, own_environment
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import find_named

@@ -47,7 +47,7 @@ from paxos_ray.machines import OK, decode_replies
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, StoreCall, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.level import OLDEST_SERVED
-from paxos_ray.machines.pickling.by_value import unpack
+from paxos_ray.machines.user_code.by_value import unpack
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline, spawn, within
 from paxos_ray.transport import registry

@@ -54,9 +54,9 @@ from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import step_erased
-from paxos_ray.machines.pickling.applications import Application
-from paxos_ray.machines.pickling.by_value import Catalogue
-from paxos_ray.machines.pickling.unpickling import loads
+from paxos_ray.machines.user_code.applications import Application
+from paxos_ray.machines.user_code.by_value import Catalogue
+from paxos_ray.machines.user_code.loader import loads
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.system import real_time
 from paxos_ray.wire import calls

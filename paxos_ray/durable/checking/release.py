@@ -18,11 +18,11 @@ from paxos_ray.durable.deploy.environment import changed_parts, required_after
 from paxos_ray.durable.deploy.plans import DeployRequest, plan_of, read_group
 from paxos_ray.durable.inspection import load_without_code
 from paxos_ray.durable.island_actors import IslandActors, Migrations
-from paxos_ray.durable.source.module_names import ModuleNames
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.sharing import sharing_of
 from paxos_ray.durable.source.transfer import list_files
 from paxos_ray.machines.errors import AlreadyDeployed
+from paxos_ray.machines.user_code.imports.module_names import ModuleNames
 from paxos_ray.machines.values.checks import text
 from paxos_ray.retry import Deadline
 

@@ -6,12 +6,12 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from paxos_ray.durable.code.local_values import local_name
-from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.durable.code.ray_handles import is_ray_handle
 from paxos_ray.handles.objects import Handle
 from paxos_ray.machines.errors import InvalidClass
-from paxos_ray.machines.pickling.fingerprint import CodeReader
-from paxos_ray.machines.pickling.structural_digest import cell_content, examine_class
+from paxos_ray.machines.user_code.digests.fingerprint import CodeReader
+from paxos_ray.machines.user_code.digests.structural_digest import cell_content, examine_class
+from paxos_ray.machines.user_code.reductions.process_values import reduce_fresh
 from paxos_ray.wire.ray_versions import uses_private_ray
 
 RAY_OPTIONS: Final = (

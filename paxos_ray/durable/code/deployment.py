@@ -11,15 +11,13 @@ from types import FunctionType
 from typing import Any, Final, cast
 
 from paxos_ray.durable.code.code_reader import RAY_OPTIONS, ActorCodeReader, digest_of
-from paxos_ray.durable.code.failure_handlers import checked_handlers
-from paxos_ray.durable.code.installed_files import installed_parts
+from paxos_ray.durable.code.installed_code import installed_parts
 from paxos_ray.durable.code.local_values import lacks_local_values, reduce_deployed
 from paxos_ray.durable.code.migrations import GivenMigrations, MigrationPlan
-from paxos_ray.durable.code.other_pythons import can_run
-from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.durable.code.ray_handles import has_other_handles
 from paxos_ray.durable.code.reach import Reach
 from paxos_ray.durable.code.versions import (
+    can_run,
     has_more_parts,
     resembles_former,
     version_of,
@@ -43,28 +41,34 @@ from paxos_ray.durable.transient import check_transients
 from paxos_ray.machines.actors.schema.rows import CREATE, plain
 from paxos_ray.machines.classes.call_digest import describe_parameters
 from paxos_ray.machines.classes.call_shapes import shapes_of
-from paxos_ray.machines.classes.constant_finder import unpicklable
-from paxos_ray.machines.classes.decorators import is_concurrent, is_query, is_workflow
+from paxos_ray.machines.classes.decorators import (
+    failure_handler,
+    is_concurrent,
+    is_query,
+    is_workflow,
+)
 from paxos_ray.machines.classes.deployed_class import PYTHON, companion_classes
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass, TooLarge, format_error
-from paxos_ray.machines.pickling.annotations import signature_of
-from paxos_ray.machines.pickling.by_value import (
-    Key,
-    LimitedBuffer,
-    key_of,
-    pack,
-    pack_for_hosts,
-)
-from paxos_ray.machines.pickling.changed_classes import removed_fields
-from paxos_ray.machines.pickling.converted import reduce_converted
-from paxos_ray.machines.pickling.fingerprint import fingerprints
-from paxos_ray.machines.pickling.hidden_fields import hidden_fields, hidden_fields_in
-from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
-from paxos_ray.machines.pickling.member_values import is_digest
-from paxos_ray.machines.pickling.stored_code import has_bare_bytecode
-from paxos_ray.machines.pickling.structural_digest import examine_class
-from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
 from paxos_ray.machines.standard.backlog import MAX_WAITING
+from paxos_ray.machines.user_code.annotations import signature_of
+from paxos_ray.machines.user_code.applications import Key, key_of
+from paxos_ray.machines.user_code.by_value import LimitedBuffer, pack, pack_for_hosts
+from paxos_ray.machines.user_code.changed_classes import removed_fields
+from paxos_ray.machines.user_code.checks.constant_finder import unpicklable
+from paxos_ray.machines.user_code.digests.fingerprint import fingerprints
+from paxos_ray.machines.user_code.digests.structural_digest import examine_class
+from paxos_ray.machines.user_code.layouts import (
+    Layout,
+    hidden_fields,
+    hidden_fields_in,
+    is_digest,
+    layout_of,
+    layouts_in,
+)
+from paxos_ray.machines.user_code.old_formats.bare_code import has_bare_bytecode
+from paxos_ray.machines.user_code.reductions.common import reduce_converted
+from paxos_ray.machines.user_code.reductions.process_values import reduce_fresh
+from paxos_ray.machines.user_code.user_modules import including_package_of, is_user_module
 from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")
@@ -458,3 +462,39 @@ def _layouts(cls: type, code: Code) -> dict[Key, Layout]:
         if layout is not None:
             layouts.setdefault((module, name), layout)
     return {key: layout for key, layout in layouts.items() if layout.form != "class"}
+
+
+def checked_handlers(cls: str, functions: Mapping[str, FunctionType]) -> dict[str, str]:
+    """Return the failure handlers of the class named `cls`, by workflow.
+
+    Raises `InvalidClass`.
+    """
+    named = {name: failure_handler(function) for name, function in functions.items()}
+    handlers = {workflow: handler for workflow, handler in named.items() if handler}
+    for workflow, handler in handlers.items():
+        subject = f"{cls}.{workflow} has on_failure={handler!r}"
+        if handler not in functions:
+            raise InvalidClass(f"{subject}, but the methods of {cls} are {', '.join(functions)}")
+        if is_query(functions[handler]):
+            raise InvalidClass(f"{subject}, which is a query and cannot receive messages")
+        try:
+            signature_of(functions[handler]).bind("self", "run", "error")
+        except TypeError:
+            raise InvalidClass(
+                f"{subject}, which must take the run and its error: def {handler}(self, run, error)"
+            ) from None
+        if _is_in_cycle(handlers, workflow):
+            raise InvalidClass(
+                f"{subject}, which leads back to {workflow}, so each failure could cause another. "
+                "Remove on_failure from the last handler"
+            )
+    return handlers
+
+
+def _is_in_cycle(handlers: Mapping[str, str], workflow: str) -> bool:
+    method = workflow
+    for _ in handlers:
+        method = handlers.get(method, "")
+        if method == workflow:
+            return True
+    return False

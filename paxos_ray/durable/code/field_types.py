@@ -13,14 +13,14 @@ from enum import Enum
 from types import NoneType
 from typing import Any, Final, NamedTuple, TypeAliasType, get_args, get_origin
 
-from paxos_ray.durable.code.class_survey import survey_of
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.data.deployment_fields import Deployment, source_of
 from paxos_ray.machines.classes.deployed_class import companion_classes
-from paxos_ray.machines.pickling.annotations import annotations_of, resolved
-from paxos_ray.machines.pickling.class_loader import load_class
-from paxos_ray.machines.pickling.layouts import layout_of
-from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
+from paxos_ray.machines.user_code.annotations import annotations_of, resolved
+from paxos_ray.machines.user_code.checks.class_survey import survey_of
+from paxos_ray.machines.user_code.layouts import layout_of
+from paxos_ray.machines.user_code.loader import load_class
+from paxos_ray.machines.user_code.user_modules import including_package_of, is_user_module
 
 type Shape = tuple[tuple[str, tuple[Any, ...]], ...]
 """The alternatives of a union. Each is a `name_of` a class and the shapes of its arguments."""

@@ -17,11 +17,15 @@ from typing import Any, Final, NamedTuple
 from paxos_ray.durable.code.code_reader import remote_actor_class, remote_function, remote_name
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.method_object import MethodObject, plain_method
-from paxos_ray.machines.pickling.applications import with_ordinary_names
-from paxos_ray.machines.pickling.bytecode import assignments, global_names, imported_by, nested_code
-from paxos_ray.machines.pickling.class_loader import key_of
-from paxos_ray.machines.pickling.structural_digest import cell_content
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.user_code.applications import key_of, with_ordinary_names
+from paxos_ray.machines.user_code.bytecode import (
+    assignments,
+    global_names,
+    imported_by,
+    nested_code,
+)
+from paxos_ray.machines.user_code.digests.structural_digest import cell_content
+from paxos_ray.machines.user_code.user_modules import is_user_module
 
 _DEPTHS: Final = 6, 4, 2  # a digest uses the greatest reference depth that fits the budget
 _BUDGET: Final = 5_000  # in values; code and strings are weighted by length

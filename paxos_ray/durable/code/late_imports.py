@@ -12,11 +12,11 @@ from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import find_spec
 from types import CodeType, FunctionType
 
-from paxos_ray.durable.code.class_survey import Survey
 from paxos_ray.durable.code.code_reader import digest_of
-from paxos_ray.durable.code.constant_identity import differs_from_copies
 from paxos_ray.durable.data.deployment_fields import Deployment, Parts, imports_of
-from paxos_ray.machines.pickling.bytecode import global_names, imported_by, nested_code
+from paxos_ray.machines.user_code.bytecode import global_names, imported_by, nested_code
+from paxos_ray.machines.user_code.checks.class_survey import Survey
+from paxos_ray.machines.user_code.checks.constant_identity import differs_from_copies
 
 _digests: dict[str, tuple[object, str]] = {}  # (file stamp, code digest) by module
 

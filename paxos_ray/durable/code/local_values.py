@@ -3,6 +3,9 @@
 An embedded island's hosts run the program's live class, so such values are no reason to reject the
 class. The stored pickle refers to each value by its global variable instead. When an earlier
 version is loaded for a pinned run, it therefore uses the current value.
+
+A mock made with `autospec=True` cannot be pickled either. A test island's hosts call the test's own
+mocks anyway (see `testing.local.patches`), so the pickle only has to keep the variable's place.
 """
 
 import sys
@@ -12,13 +15,14 @@ from contextvars import ContextVar
 from types import CellType, FunctionType, ModuleType
 from typing import Any, Final
 
-from paxos_ray.durable.code.mock_placeholders import reduce_autospec
-from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.durable.data.deployment_fields import Code
 from paxos_ray.machines.classes.deployed_class import is_secret
-from paxos_ray.machines.pickling.by_name import named_member
-from paxos_ray.machines.pickling.by_value import Key, pack_with_code
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.user_code.applications import Key
+from paxos_ray.machines.user_code.by_name import named_member
+from paxos_ray.machines.user_code.by_value import pack_with_code
+from paxos_ray.machines.user_code.reducer import on_packed
+from paxos_ray.machines.user_code.reductions.process_values import reduce_fresh
+from paxos_ray.machines.user_code.user_modules import is_user_module
 
 LOCAL_VALUES_PART: Final = "local values"
 """The name of a digestless part that marks code whose pickle omits process-local values."""
@@ -127,3 +131,30 @@ def _global_variables(preferred: str) -> dict[int, Key]:
         for name, value in vars(modules[module]).copy().items()
     ]
     return {each: (module, name) for _, _, module, name, each in sorted(variables, reverse=True)}
+
+
+def reduce_autospec(value: Any) -> tuple[Any, ...] | None:
+    """Reduce a mock with a spec while a test island is deploying. Otherwise return None."""
+    if on_packed.get() is None:
+        return None
+    kind = getattr(sys.modules.get("unittest.mock"), "NonCallableMock", ())
+    if type(value) is FunctionType:
+        is_mock = issubclass(type(vars(value).get("mock")), kind)
+        return (placeholder, (value.__name__,)) if is_mock else None
+    # A mock with a spec claims to be an instance of that spec.
+    if issubclass(type(value), kind) and value.__class__ is not type(value):
+        return placeholder, (value.__class__.__name__,)
+    return None
+
+
+def placeholder(name: str) -> Any:
+    """Return a function that stands in for a mock until a host applies the test's patches."""
+
+    def unavailable(*_args: Any, **_kwargs: Any) -> None:
+        raise TypeError(
+            f"the mock of {name} was not a variable or attribute, so it did not reach the host. "
+            "Deploy with source=True"
+        )
+
+    unavailable.__name__ = name
+    return unavailable

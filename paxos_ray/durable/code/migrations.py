@@ -15,10 +15,8 @@ from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.code.code_reader import ActorCodeReader
-from paxos_ray.durable.code.other_pythons import can_run_migration
-from paxos_ray.durable.code.process_values import reduce_fresh
-from paxos_ray.durable.code.text_loading import TextMigration
 from paxos_ray.durable.code.text_packing import TextPacker
+from paxos_ray.durable.code.versions import can_run_migration
 from paxos_ray.durable.data.deployment_fields import (
     ANY_PYTHON,
     Deployment,
@@ -31,11 +29,14 @@ from paxos_ray.durable.data.deployment_fields import (
 from paxos_ray.machines.actors.schema.rows import named, plain
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.errors import InvalidClass, MigrationChanged, format_error
-from paxos_ray.machines.pickling.by_value import pack_function, unpack
-from paxos_ray.machines.pickling.bytecode import global_names
-from paxos_ray.machines.pickling.migration_identity import migration_name, own_code, short_name
-from paxos_ray.machines.pickling.stored_code import has_bare_bytecode, text_of
-from paxos_ray.machines.pickling.structural_digest import examine_class
+from paxos_ray.machines.user_code.by_value import pack_function, unpack
+from paxos_ray.machines.user_code.bytecode import global_names
+from paxos_ray.machines.user_code.digests.fingerprint import migration_name, own_code, short_name
+from paxos_ray.machines.user_code.digests.structural_digest import examine_class
+from paxos_ray.machines.user_code.old_formats.bare_code import has_bare_bytecode
+from paxos_ray.machines.user_code.reductions.process_values import reduce_fresh
+from paxos_ray.machines.user_code.stored_code import text_of
+from paxos_ray.machines.user_code.text_loading import TextMigration
 from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")

@@ -5,15 +5,19 @@ from collections.abc import Iterator, Mapping, Sequence
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from paxos_ray.durable.code.class_survey import Survey, survey_of
 from paxos_ray.durable.code.code_reader import digest_of
 from paxos_ray.durable.code.deployment import functions_of
 from paxos_ray.durable.code.versions import differences
 from paxos_ray.durable.data.deployment_fields import Code, Deployed, source_of
 from paxos_ray.machines.classes.deployed_class import companion_classes
-from paxos_ray.machines.pickling.bytecode import assignments, global_names, nested_code
-from paxos_ray.machines.pickling.structural_digest import ABSENT, cell_content, examine_class
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.user_code.bytecode import assignments, global_names, nested_code
+from paxos_ray.machines.user_code.checks.class_survey import Survey, survey_of
+from paxos_ray.machines.user_code.digests.structural_digest import (
+    ABSENT,
+    cell_content,
+    examine_class,
+)
+from paxos_ray.machines.user_code.user_modules import is_user_module
 
 
 class _Binding(NamedTuple):

@@ -8,11 +8,10 @@ from itertools import pairwise, product
 from types import FunctionType
 from typing import Any, Final
 
-from paxos_ray.durable.code.class_survey import methods_in
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.ray_handles import OWN_HANDLE_ADVICE
 from paxos_ray.machines.classes.decorators import is_workflow
-from paxos_ray.machines.pickling.bytecode import nested_code
+from paxos_ray.machines.user_code.bytecode import methods_in, nested_code
 
 _PRIMITIVES: Final = (
     "Event",

@@ -14,7 +14,7 @@ from paxos_ray.client.home import home_client
 from paxos_ray.client.interfaces import Hosts
 from paxos_ray.durable.data.deployment_fields import Code
 from paxos_ray.machines.errors import HandleLost
-from paxos_ray.machines.pickling.by_value import Key
+from paxos_ray.machines.user_code.applications import Key
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.ray_versions import uses_private_ray
 

@@ -14,13 +14,13 @@ from typing import Any, ForwardRef, get_args, get_origin
 
 from paxos_ray.durable.code.code_reader import ActorCodeReader, digest_of
 from paxos_ray.durable.code.late_imports import import_part, late_modules
-from paxos_ray.durable.code.process_values import is_generator, reduce_fresh
 from paxos_ray.durable.data.deployment_fields import Parts
-from paxos_ray.machines.pickling.annotations import annotations_of
-from paxos_ray.machines.pickling.bytecode import nested_code
-from paxos_ray.machines.pickling.fingerprint import CACHED, enclosed_functions
-from paxos_ray.machines.pickling.layouts import layout_of
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.user_code.annotations import annotations_of
+from paxos_ray.machines.user_code.bytecode import nested_code
+from paxos_ray.machines.user_code.digests.fingerprint import CACHED, enclosed_functions
+from paxos_ray.machines.user_code.layouts import layout_of
+from paxos_ray.machines.user_code.reductions.process_values import is_generator, reduce_fresh
+from paxos_ray.machines.user_code.user_modules import is_user_module
 
 _DOTTED_NAME = re.compile(r"[^\W\d][\w.]*")
 _HIDDEN = "<content>"  # stands in for the module in part names

@@ -12,12 +12,17 @@ from hashlib import blake2b
 from typing import Final
 
 from paxos_ray.durable.data.deployment_fields import (
+    ANY_PYTHON,
     INSTALLED_PART,
     Code,
     Deployment,
+    Migration,
     Parts,
     source_of,
 )
+from paxos_ray.machines.user_code.old_formats.bare_code import missing_functions
+from paxos_ray.machines.user_code.stored_code import PYTHON
+from paxos_ray.machines.user_code.text_loading import TextMigration
 
 _SUFFIX: Final = "+"
 _MAX_SELECTIONS: Final = 4
@@ -141,3 +146,16 @@ def _without(
     classes: Iterable[tuple[str, str, bytes]], names: set[str]
 ) -> list[tuple[str, str, bytes]]:
     return [(module, name, packed) for module, name, packed in classes if name not in names]
+
+
+def can_run(code: Code) -> bool:
+    """Return whether a deployment is from this Python or from source, or has all its text."""
+    return code["python"] == PYTHON or not missing_functions(code["code"])
+
+
+def can_run_migration(migration: Migration) -> bool:
+    """Return whether a migration is from this Python, or has all its text."""
+    if migration.python in (PYTHON, ANY_PYTHON):
+        return True
+    text = TextMigration.parse(migration.packed)
+    return not missing_functions(migration.packed if text is None else text.pickled)

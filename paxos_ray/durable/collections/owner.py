@@ -24,7 +24,7 @@ from paxos_ray.machines.actors.schema.item_rows import (
     StoredItem,
 )
 from paxos_ray.machines.errors import NoContext
-from paxos_ray.machines.pickling.changed_classes import FieldMatcher
+from paxos_ray.machines.user_code.changed_classes import FieldMatcher
 
 current_collections: ContextVar[ActorCollections] = ContextVar("paxos_ray collections")
 """The collections of the actor whose turn is running."""

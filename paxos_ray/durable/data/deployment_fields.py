@@ -11,8 +11,8 @@ from typing import Any, Final, NamedTuple, NotRequired, TypedDict
 
 from paxos_ray.machines.actors.schema.rows import Plain, named
 from paxos_ray.machines.classes.call_digest import Parameters
-from paxos_ray.machines.pickling.by_value import Key
-from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.machines.user_code.applications import Key
+from paxos_ray.machines.user_code.layouts import Layout
 from paxos_ray.machines.values.checks import flag
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.wire.errors import InvalidArgument

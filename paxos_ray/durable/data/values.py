@@ -10,8 +10,8 @@ from paxos_ray.machines.classes.decorators import ARGUMENT_BYTES
 from paxos_ray.machines.classes.deployed_class import argument_size
 from paxos_ray.machines.classes.running_method import in_replicated_method, in_workflow
 from paxos_ray.machines.errors import InvalidArguments, TooLarge, format_error
-from paxos_ray.machines.pickling.by_value import Catalogue, LimitedBuffer, pack, refuse_object_ref
-from paxos_ray.machines.pickling.converted import reduce_converted
+from paxos_ray.machines.user_code.by_value import Catalogue, LimitedBuffer, pack, refuse_object_ref
+from paxos_ray.machines.user_code.reductions.common import reduce_converted
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 MESSAGE_BYTES = 4 * ARGUMENT_BYTES

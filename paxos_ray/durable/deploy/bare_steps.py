@@ -18,9 +18,9 @@ from paxos_ray.durable.workflows.api import StepCaller
 from paxos_ray.durable.workflows.diagnostics.unawaited_steps import AWAIT_ADVICE
 from paxos_ray.machines.classes.decorators import is_workflow
 from paxos_ray.machines.errors import InvalidClass
-from paxos_ray.machines.pickling.function_text import definition_of
-from paxos_ray.machines.pickling.structural_digest import cell_content
-from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
+from paxos_ray.machines.user_code.digests.structural_digest import cell_content
+from paxos_ray.machines.user_code.function_text import definition_of
+from paxos_ray.machines.user_code.user_modules import including_package_of, is_user_module
 
 
 def refuse_bare_steps(cls: type) -> None:

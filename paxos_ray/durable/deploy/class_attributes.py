@@ -11,13 +11,13 @@ from inspect import getattr_static
 from types import FunctionType
 from typing import Any, Final
 
-from paxos_ray.durable.code.class_survey import Survey, methods_in, survey_of
-from paxos_ray.durable.code.shared_values import REMEDY, unshared_attributes
-from paxos_ray.machines.classes.constant_finder import is_data
 from paxos_ray.machines.errors import InvalidClass
-from paxos_ray.machines.pickling.bytecode import nested_code
-from paxos_ray.machines.pickling.function_text import definition_of
-from paxos_ray.machines.pickling.layouts import layout_of
+from paxos_ray.machines.user_code.bytecode import methods_in, nested_code
+from paxos_ray.machines.user_code.checks.class_survey import Survey, survey_of
+from paxos_ray.machines.user_code.checks.constant_finder import is_data
+from paxos_ray.machines.user_code.checks.shared_values import REMEDY, unshared_attributes
+from paxos_ray.machines.user_code.function_text import definition_of
+from paxos_ray.machines.user_code.layouts import layout_of
 
 _COLLECTIONS: Final = list, dict, set, deque, bytearray
 

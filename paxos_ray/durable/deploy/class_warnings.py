@@ -8,11 +8,7 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from typing import Any
 
-from paxos_ray.durable.code.class_survey import Survey, survey_of
-from paxos_ray.durable.code.constant_identity import comparison_warnings
 from paxos_ray.durable.code.deployment import functions_of
-from paxos_ray.durable.code.early_variables import early_variable_warnings
-from paxos_ray.durable.code.field_defaults import field_defaults_of
 from paxos_ray.durable.code.late_imports import second_copy_warnings
 from paxos_ray.durable.code.ray_features import ray_feature_warnings
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE
@@ -21,7 +17,11 @@ from paxos_ray.durable.deploy.env_files import names_in
 from paxos_ray.durable.hosted import hosting_of
 from paxos_ray.durable.states.state_pickling import finalizer_warning, has_finalizer
 from paxos_ray.machines.classes.decorators import is_pinned, is_workflow
-from paxos_ray.machines.pickling.bytecode import nested_code
+from paxos_ray.machines.user_code.bytecode import nested_code
+from paxos_ray.machines.user_code.checks.class_survey import Survey, survey_of
+from paxos_ray.machines.user_code.checks.constant_identity import comparison_warnings
+from paxos_ray.machines.user_code.checks.early_variables import early_variable_warnings
+from paxos_ray.machines.user_code.field_defaults import field_defaults_of
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.wire.errors import InvalidArgument
 

@@ -15,19 +15,19 @@ from paxos_ray.durable.code.local_values import (
 )
 from paxos_ray.durable.data.deployment_fields import Code, Deployment, SourceRecord, source_of
 from paxos_ray.durable.deploy import stored_secrets
+from paxos_ray.durable.source.folders import forget_earlier_versions
 from paxos_ray.durable.source.loading import note_imported_source
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.releasing import SourceRelease
-from paxos_ray.durable.source.search_path import forget_earlier_versions
 from paxos_ray.durable.source.selection import has_source
 from paxos_ray.machines.classes.decorators import is_pinned
 from paxos_ray.machines.classes.deployed_class import PYTHON, companion_classes
 from paxos_ray.machines.errors import InvalidClass, TooLarge
-from paxos_ray.machines.pickling.applications import current_application
-from paxos_ray.machines.pickling.by_value import pack_class
-from paxos_ray.machines.pickling.layouts import layout_of
-from paxos_ray.machines.pickling.structural_digest import examine_class
+from paxos_ray.machines.user_code.applications import current_application
+from paxos_ray.machines.user_code.by_value import pack_class
+from paxos_ray.machines.user_code.digests.structural_digest import examine_class
+from paxos_ray.machines.user_code.layouts import layout_of
 from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")

@@ -22,9 +22,8 @@ from paxos_ray.durable.calling.descriptions import about
 from paxos_ray.durable.calling.lazy_hosts import note_use
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.code.code_reader import unwrap
-from paxos_ray.durable.code.group_variables import SharedEnvironment
 from paxos_ray.durable.code.program_code import ProgramCode
-from paxos_ray.durable.code.program_hosts import ProgramHosts
+from paxos_ray.durable.code.program_hosts import ProgramHosts, SharedEnvironment
 from paxos_ray.durable.data.deployment_fields import (
     Code,
     Deployment,
@@ -57,7 +56,7 @@ from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of, que
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.actors.turns.hosts import StoredDeployment
 from paxos_ray.machines.errors import AlreadyDeployed, InvalidClass, IslandHeld
-from paxos_ray.machines.pickling.applications import (
+from paxos_ray.machines.user_code.applications import (
     VERSION_PACKAGE,
     is_importing_stored_version,
     refuse_in_import,

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from io import StringIO
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.machines.pickling.applications import without_inputs
+from paxos_ray.machines.user_code.applications import without_inputs
 from paxos_ray.system.process_changes import set_variables
 from paxos_ray.wire.environments import without_values
 from paxos_ray.wire.errors import InvalidArgument

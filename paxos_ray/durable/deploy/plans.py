@@ -21,7 +21,6 @@ from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.code.code_reader import unwrap
-from paxos_ray.durable.code.early_variables import refuse_early_variables
 from paxos_ray.durable.code.field_types import with_field_types
 from paxos_ray.durable.code.migrations import GivenMigrations
 from paxos_ray.durable.code.program_hosts import ProgramHosts
@@ -61,7 +60,8 @@ from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.machines.classes.decorators import is_pinned
 from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.pickling.class_loader import was_sent
+from paxos_ray.machines.user_code.checks.early_variables import refuse_early_variables
+from paxos_ray.machines.user_code.loader import was_sent
 from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")

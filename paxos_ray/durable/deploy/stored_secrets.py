@@ -9,16 +9,16 @@ from operator import attrgetter
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from paxos_ray.durable.code.class_survey import NamedValue, survey_of
 from paxos_ray.durable.code.local_values import reduce_deployed
 from paxos_ray.durable.data.deployment_fields import Code
-from paxos_ray.machines.classes.constant_finder import cells, defaults_of
 from paxos_ray.machines.classes.deployed_class import is_secret, secret_types
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass
-from paxos_ray.machines.pickling.by_value import pack_with_code
-from paxos_ray.machines.pickling.bytecode import global_names
-from paxos_ray.machines.pickling.structural_digest import cell_content
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.user_code.by_value import pack_with_code
+from paxos_ray.machines.user_code.bytecode import global_names
+from paxos_ray.machines.user_code.checks.class_survey import NamedValue, survey_of
+from paxos_ray.machines.user_code.checks.constant_finder import cells, defaults_of
+from paxos_ray.machines.user_code.digests.structural_digest import cell_content
+from paxos_ray.machines.user_code.user_modules import is_user_module
 
 _CODE: Final = (type, FunctionType, ModuleType)
 _STORED: Final = "has a secret, which the island's files and backups would contain in plain text"

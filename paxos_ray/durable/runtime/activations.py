@@ -34,7 +34,6 @@ from typing import Any, Final, cast
 from paxos_ray.client.tracing import API, continue_trace
 from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.calling.large_values import LARGE_BYTES, RunName
-from paxos_ray.durable.code.task_errors import cause_of
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.data.trace_headers import HEADER_END, header_in, with_header
@@ -83,6 +82,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.errors import InvalidClass, NestedCall, TooLarge, TurnCancelled
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.user_code.exceptions import cause_of
 from paxos_ray.system.fork_safety import ForkStep, on_fork
 
 MAX_CONTINUATIONS: Final = 100

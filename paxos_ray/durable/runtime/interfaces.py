@@ -6,7 +6,6 @@ The simulator has its own implementation, in which actor states are numbers.
 from collections.abc import Callable, Container, Mapping
 from typing import Any, Protocol
 
-from paxos_ray.durable.code.field_defaults import FieldDefaults
 from paxos_ray.durable.code.import_guard import ImportGuard
 from paxos_ray.durable.collections.owner import ActorCollections
 from paxos_ray.durable.collections.table import ItemChanges
@@ -15,8 +14,9 @@ from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.runtime.state.storing import Instance
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
-from paxos_ray.machines.pickling.by_value import Key
-from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.machines.user_code.applications import Key
+from paxos_ray.machines.user_code.field_defaults import FieldDefaults
+from paxos_ray.machines.user_code.layouts import Layout
 
 # ruff: noqa: D102 - the methods are documented on the class that each protocol names
 

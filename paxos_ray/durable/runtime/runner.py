@@ -101,10 +101,10 @@ from paxos_ray.machines.errors import (
     format_error,
 )
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.pickling.by_value import LimitedBuffer, pack
-from paxos_ray.machines.pickling.changed_classes import receiver
-from paxos_ray.machines.pickling.exceptions import reduction
-from paxos_ray.machines.pickling.http_credentials import format_redacted
+from paxos_ray.machines.user_code.by_value import LimitedBuffer, pack
+from paxos_ray.machines.user_code.changed_classes import receiver
+from paxos_ray.machines.user_code.exceptions import reduction
+from paxos_ray.machines.user_code.reductions.http_credentials import format_redacted
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 _MAX_ERROR_LENGTH = 8_192

@@ -68,7 +68,7 @@ from paxos_ray.machines.actors.schema.rows import Plain, named
 from paxos_ray.machines.actors.schema.step_rows import AttemptName
 from paxos_ray.machines.classes.decorators import is_concurrent, is_live, is_query
 from paxos_ray.machines.errors import NoContext, TurnCancelled
-from paxos_ray.machines.pickling.applications import turn_imports
+from paxos_ray.machines.user_code.applications import turn_imports
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import spawn
 from paxos_ray.system import real_time

@@ -3,6 +3,10 @@
 Python does not keep a module's source, so each file is compared with the functions compiled from it
 and with the bytecode cache from the import. Variables prove nothing, because programs and mocks
 reassign them.
+
+For the same reason, the disk alone cannot tell whether a stored version is the code that this
+program runs. The digests are therefore recorded when the program passes a class, which is also when
+`check_unchanged` verifies them.
 """
 
 import marshal
@@ -10,6 +14,8 @@ import os
 import struct
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
 from importlib.machinery import SourceFileLoader
 from importlib.util import MAGIC_NUMBER, cache_from_source
 from inspect import getattr_static
@@ -18,9 +24,10 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 from paxos_ray import system
-from paxos_ray.durable.source.pieces import SourceFiles, module_of
+from paxos_ray.durable.source.pieces import SourceFiles, is_metadata
 from paxos_ray.machines.errors import InvalidClass
-from paxos_ray.machines.pickling.bytecode import nested_code, without_positions
+from paxos_ray.machines.user_code.applications import module_of
+from paxos_ray.machines.user_code.bytecode import nested_code, without_positions
 
 _CACHE_HEADER: Final = struct.Struct("<4sIII")  # see PEP 552
 _CLOCK_ERROR_S: Final = 2.0  # some filesystems round timestamps
@@ -121,3 +128,68 @@ def _loaded_code(module: str, members: Mapping[str, Any]) -> Iterator[CodeType]:
                 yield code
         elif callable(value):
             pending.append((name, getattr_static(value, "__wrapped__", None)))
+
+
+@dataclass(frozen=True, eq=False)
+class ProgramFiles:
+    """The program's files at the time it passed a class. Empty if it passed none.
+
+    Attributes:
+        digests: The digest of each file, by file name.
+        specs: The `__spec__` of each imported module, by file name. A reload replaces it.
+
+    """
+
+    digests: Mapping[str, str] = field(default_factory=dict)
+    specs: Mapping[str, object] = field(default_factory=dict)
+
+    def changes_since(self, stored: SourceFiles) -> set[str]:
+        """Return the names of the files that were edited, added or removed."""
+        roots = {package: root for package in stored.packages if (root := _root_of(package))}
+        edited = {name for name in stored.contents if not self._is_same(name, stored, roots)}
+        return edited | (self.digests.keys() - stored.contents.keys())
+
+    def _is_same(self, name: str, stored: SourceFiles, roots: Mapping[str, Path]) -> bool:
+        recorded = self.digests.get(name)
+        if name in self.specs and self.specs[name] is _spec_of(name):
+            return recorded == stored.digests[name]
+        if recorded not in (None, stored.digests[name]):
+            return False
+        if is_metadata(name):  # generated, so it has no counterpart on disk
+            return True
+        package = name.partition("/")[0].partition(".")[0]
+        module = sys.modules.get(module_of(name) or "")
+        for root in [roots[package]] if package in roots else roots.values():
+            with suppress(OSError):
+                if (root / name).read_bytes() != stored.contents[name]:
+                    return False
+                return module is None or not was_edited_since_import(module, root / name)
+        return False
+
+
+_by_group: dict[str, ProgramFiles] = {}
+
+
+def record_files(group: str, files: SourceFiles) -> None:
+    """Record the files that the program has just selected for a group."""
+    specs = {name: spec for name in files.contents if (spec := _spec_of(name))}
+    known = files_of(group)
+    is_reloaded = any(known.specs.get(name, spec) is not spec for name, spec in specs.items())
+    if is_reloaded or known.digests != files.digests:
+        _by_group[group] = ProgramFiles(files.digests, specs)
+
+
+def files_of(group: str) -> ProgramFiles:
+    """Return a group's record. It stays the same object until the program's code changes."""
+    return _by_group.setdefault(group, ProgramFiles())
+
+
+def _spec_of(file_name: str) -> object:
+    return getattr(sys.modules.get(module_of(file_name) or ""), "__spec__", None)
+
+
+def _root_of(package: str) -> Path | None:
+    """Return the directory that a top-level package or module was imported from, if any."""
+    module = sys.modules.get(package)
+    paths = getattr(module, "__path__", None) or [getattr(module, "__file__", "")]
+    return next((Path(path).parent for path in paths if path), None)

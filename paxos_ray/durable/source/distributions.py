@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from paxos_ray.durable.source.pieces import SourceFiles, module_of
-from paxos_ray.machines.pickling.user_modules import is_on_every_node
+from paxos_ray.durable.source.pieces import SourceFiles
+from paxos_ray.machines.user_code.applications import module_of
+from paxos_ray.machines.user_code.user_modules import is_on_every_node
 
 _READS_METADATA: Final = re.compile(
     rb"importlib[._]metadata|from importlib import [\w\s,(]*\bmetadata\b|pkg_resources"

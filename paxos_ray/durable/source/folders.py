@@ -9,6 +9,7 @@ writing the directory, has crashed or has modified it, the new process simply cr
 
 import os
 import shutil
+import sys
 import tempfile
 import weakref
 from collections.abc import Callable
@@ -18,6 +19,7 @@ from stat import S_ISREG
 from typing import Final
 
 from paxos_ray.durable.source.pieces import MAX_BYTES, SourceFiles
+from paxos_ray.durable.source.startup.sitecustomize import FOLDER_VARIABLE
 from paxos_ray.system.files import lock_private_folder
 from paxos_ray.wire.errors import StorageError
 
@@ -124,3 +126,18 @@ def _remove_if_unused(path: Path) -> None:
             shutil.rmtree(path, ignore_errors=True)
         finally:
             os.close(lock)
+
+
+def forget_earlier_versions() -> None:
+    """Remove the directories of earlier versions from `sys.path`.
+
+    Many applications add their own root to the path, where an earlier version's files would be
+    mistaken for this program's. That version does not need the entry, since its imports are
+    redirected to its own packages anyway.
+    """
+    own = os.getenv(FOLDER_VARIABLE)
+    for entry in list(sys.path):
+        folder = os.path.normpath(str(entry))
+        if os.path.basename(folder).startswith(FOLDER_PREFIX) and folder != own:
+            with suppress(ValueError):  # another thread removed it
+                sys.path.remove(entry)

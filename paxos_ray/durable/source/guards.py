@@ -10,7 +10,7 @@ from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
 from paxos_ray.durable.source.folders import FOLDER_PREFIX
-from paxos_ray.machines.pickling.applications import VERSION_PACKAGE, member_of
+from paxos_ray.machines.user_code.applications import VERSION_PACKAGE, member_of
 from paxos_ray.system.process_changes import replace
 
 _CONNECTORS: Final = (

@@ -13,7 +13,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from paxos_ray.machines.pickling.user_modules import is_installed
+from paxos_ray.machines.user_code.user_modules import is_installed
 
 if TYPE_CHECKING:
     from pathspec import GitIgnoreSpec

@@ -5,27 +5,42 @@ of a module would miss those changes. A stored version therefore uses the *live*
 runs the same code: its file is unchanged, and so is everything it depends on. The other modules are
 imported again from the stored files. A live module never imports one of those, so each class still
 exists only once within a version. Nor may it hold their code, as a registry of handlers does,
-because one version would then run the other's. `live_watch` reports the cases that this choice
+because one version would then run the other's. `LiveWatch` reports the cases that this choice
 misses.
 """
 
 import ast
+import logging
 import re
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
 from typing import Final, NamedTuple
 
-from paxos_ray.durable.source.held_code import code_held_by
-from paxos_ray.durable.source.import_effects import modules_changed_by
-from paxos_ray.durable.source.module_names import FINDS_DATA, ModuleNames, Name, path_of
-from paxos_ray.durable.source.passed_code import PassedCode
-from paxos_ray.durable.source.pieces import SourceFiles, is_metadata, module_of
+from paxos_ray.durable.source.changed_files import was_edited_since_import
+from paxos_ray.durable.source.pieces import SourceFiles, is_metadata
 from paxos_ray.durable.source.second_import import defines_table
+from paxos_ray.machines.user_code.applications import module_of, with_ordinary_names
+from paxos_ray.machines.user_code.imports.held_code import code_held_by
+from paxos_ray.machines.user_code.imports.import_effects import PassedCode, modules_changed_by
+from paxos_ray.machines.user_code.imports.module_names import FINDS_DATA, ModuleNames, Name, path_of
 
 _IMPORT_FUNCTIONS: Final = frozenset(
     ("import_module", "__import__", "import_string", "resolve_name", "entry_points")
 )
 _READS_METADATA: Final = re.compile(rb"importlib.*metadata|pkg_resources")
+log = logging.getLogger("paxos_ray")
+
+_HELD_WARNING: Final = (
+    "%s.%s holds the %s %s.%s, and both the current and a stored version of %r use that variable, "
+    "so runs may execute the other version's code. To give each version its own copy, edit %s (a "
+    "comment is enough) and restart the program"
+)
+_EDIT_WARNING: Final = (
+    "%s was edited after this program started and before it was first imported, so the pinned runs "
+    "of %r may execute the edited code. Restart the program to give them their stored file"
+)
 
 
 class ModuleChoice(NamedTuple):
@@ -212,3 +227,42 @@ def _reachable(starts: Iterable[str], successors: Callable[[str], set[str]]) -> 
         found |= new
         pending += new
     return found
+
+
+class LiveWatch:
+    """Watches the live modules of a group's `stored` version. Not thread-safe."""
+
+    def __init__(self, group: str, stored: SourceFiles, choice: ModuleChoice) -> None:
+        self._group = group
+        self._reimported = frozenset(choice.reimported)
+        self._ignored = {module: set(names) for module, names in choice.imported_names.items()}
+        self._unimported = {
+            module: content
+            for name, content in stored.contents.items()
+            if (module := module_of(name)) and module in choice.live and module not in sys.modules
+        }
+
+    def check(self) -> None:
+        """Log each problem that has not been reported yet."""
+        self._check_variables()
+        self._check_late_imports()
+
+    def _check_variables(self) -> None:
+        for holder, ignored in self._ignored.items():
+            for variable, module, name in code_held_by(holder, self._reimported, ignored):
+                ignored.add(variable)
+                ordinary = with_ordinary_names(module)
+                age = "current" if module == ordinary else "stored"
+                log.warning(
+                    _HELD_WARNING, holder, variable, age, ordinary, name, self._group, holder
+                )
+
+    def _check_late_imports(self) -> None:
+        for name in list(self._unimported):
+            if (module := sys.modules.get(name)) is None:
+                continue
+            content = self._unimported.pop(name)
+            path = Path(getattr(module, "__file__", None) or "")
+            with suppress(OSError):
+                if path.read_bytes() != content and not was_edited_since_import(module, path):
+                    log.warning(_EDIT_WARNING, name, self._group)

@@ -16,13 +16,13 @@ from paxos_ray.client.client import Client
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.data.deployment_fields import SourceRecord
+from paxos_ray.durable.source.changed_files import ProgramFiles, files_of
 from paxos_ray.durable.source.folders import Folder, unpacked
 from paxos_ray.durable.source.modules import MainVersion, PrefixedVersion, UnpackedVersion
 from paxos_ray.durable.source.pieces import SourceFiles
-from paxos_ray.durable.source.program_files import ProgramFiles, files_of
 from paxos_ray.durable.source.transfer import download
 from paxos_ray.machines.errors import InvalidClass, UnknownObject, format_error
-from paxos_ray.machines.pickling.applications import (
+from paxos_ray.machines.user_code.applications import (
     Application,
     member_of,
     with_ordinary_names,
@@ -183,8 +183,7 @@ def _application_of(client: Client, group: str, record: SourceRecord) -> Applica
 
 def _choose_live_modules(group: str, version: UnpackedVersion, files: ProgramFiles) -> _LiveChoice:
     """Choose the program's modules that a stored version uses, and warn about the others."""
-    from paxos_ray.durable.source.live_modules import choose_modules
-    from paxos_ray.durable.source.live_watch import LiveWatch
+    from paxos_ray.durable.source.live_modules import LiveWatch, choose_modules
 
     folder = version.folder.path
     stored = SourceFiles({name: (folder / name).read_bytes() for name in version.file_names})

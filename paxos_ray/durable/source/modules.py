@@ -25,10 +25,8 @@ from weakref import WeakValueDictionary
 
 from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source import before_import
-from paxos_ray.durable.source.folders import Folder
+from paxos_ray.durable.source.folders import Folder, forget_earlier_versions
 from paxos_ray.durable.source.guards import refuse_second_receivers, refuse_temporary_databases
-from paxos_ray.durable.source.module_names import ModuleNames
-from paxos_ray.durable.source.search_path import forget_earlier_versions
 from paxos_ray.durable.source.sharing import pinned_modules, sharing_of
 from paxos_ray.durable.source.startup.sitecustomize import (
     FOLDER_VARIABLE,
@@ -38,13 +36,14 @@ from paxos_ray.durable.source.startup.sitecustomize import (
     distributions_in,
 )
 from paxos_ray.machines.context import current_context
-from paxos_ray.machines.pickling.applications import (
+from paxos_ray.machines.user_code.applications import (
     VERSION_DIGITS,
     VERSION_PACKAGE,
     Application,
     current_application,
     with_ordinary_names,
 )
+from paxos_ray.machines.user_code.imports.module_names import ModuleNames
 from paxos_ray.system.fork_safety import module_lock
 from paxos_ray.system.process_changes import Hold, replace
 

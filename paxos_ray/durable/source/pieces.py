@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 from paxos_ray.machines.actors.schema.source_rows import Piece, children_of
+from paxos_ray.machines.user_code.applications import module_of
 from paxos_ray.wire.errors import UpgradeNeeded
 
 MAX_BYTES: Final = 64 << 20
@@ -81,14 +82,6 @@ class SourceFiles:
             listings.setdefault(crc32(encoded) % _LISTINGS, {})[encoded] = files[name]
         listed = [add(b"\0".join(each), each.values()) for _, each in sorted(listings.items())]
         return Tree(add(_FORMAT, listed), files, pieces)
-
-
-def module_of(name: str) -> str | None:
-    """Return the module name for a file name, or None for a data file."""
-    path, _, suffix = name.partition(".")
-    if "/" in suffix or not (suffix == "py" or name.endswith(".so")):
-        return None
-    return path.removesuffix("/__init__").replace("/", ".")
 
 
 def is_metadata(name: str) -> bool:

@@ -1,27 +1,40 @@
-"""Describes a source deployment relative to the files that its group already has."""
+"""Describes a source deployment, relative to the files that its group already has."""
 
 import logging
 import sys
 from collections.abc import Iterator, Mapping
 from functools import cached_property
+from hashlib import blake2b
 from pathlib import Path, PurePosixPath
+from types import FunctionType
 from typing import Any, Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.calling.port import call_store
-from paxos_ray.durable.code.deployment import functions_of
+from paxos_ray.durable.code.code_reader import ActorCodeReader
+from paxos_ray.durable.code.deployment import (
+    check_size,
+    describe_methods,
+    functions_of,
+    reduce_argument,
+)
 from paxos_ray.durable.data.deployment_fields import Code, Deployment, SourceRecord, source_of
-from paxos_ray.durable.source.describing import describe_source
-from paxos_ray.durable.source.module_names import FINDS_DATA, ModuleNames
+from paxos_ray.durable.source.changed_files import record_files
 from paxos_ray.durable.source.options import Source
-from paxos_ray.durable.source.pieces import SourceFiles, is_metadata, module_of
-from paxos_ray.durable.source.program_files import record_files
+from paxos_ray.durable.source.pieces import SourceFiles, is_metadata
 from paxos_ray.durable.source.selection import select_files
 from paxos_ray.durable.source.sharing import sharing_of
 from paxos_ray.durable.source.transfer import list_files
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.classes.decorators import is_pinned
+from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.machines.errors import InvalidClass, format_error
+from paxos_ray.machines.user_code.applications import Application, is_named, key_of, module_of
+from paxos_ray.machines.user_code.by_value import Catalogue, pack
+from paxos_ray.machines.user_code.digests.structural_digest import examine_class
+from paxos_ray.machines.user_code.imports.module_names import FINDS_DATA, ModuleNames
+from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")
 
@@ -173,3 +186,80 @@ def _django_data_files(names: list[str]) -> Iterator[str]:
     given = [*settings.LOCALE_PATHS, *(path for each in engines for path in each.get("DIRS", ()))]
     folders = _DJANGO_FOLDERS | {Path(path).name for path in given}
     yield from (name for name in names if not folders.isdisjoint(PurePosixPath(name).parent.parts))
+
+
+def describe_source(
+    cls: type, args: tuple[Any, ...], kwargs: dict[str, Any], options: Source, files: SourceFiles
+) -> Code:
+    """Return the deployment fields for these source files.
+
+    Raises `InvalidClass`, `InvalidArgument`, `InvalidArguments` or `TooLarge`.
+    """
+    module, name = key_of(cls)
+    lists = list(options.include), list(options.exclude), list(options.shared)
+    record = SourceRecord(files.digest, files.packages, module, name, *lists)
+    if record.shares(module):
+        raise InvalidArgument(
+            f"the module {module} cannot be shared, since pinned runs need their own {name}. Move "
+            "the code that must run only once into a module of its own, and share that"
+        )
+    application = Application(files.packages)
+    reader = _ArgumentReader(application)
+    try:
+        arguments = pack((args, kwargs), Catalogue({}, application), reduce_argument)
+        digest, _ = examine_class((args, sorted(kwargs.items())), reader)  # type: ignore[arg-type]
+    except Exception as error:
+        raise InvalidClass(
+            f"the arguments of {name} cannot be pickled: {format_error(error)}. Create such a "
+            "value at the top of a module instead"
+        ) from error
+    check_size(name, len(arguments))
+    outline = _digest_of(files.digest, module, name)
+    fingerprint = _digest_of(outline, digest)
+    description = describe_methods(cls, fingerprint)
+    for _, defaults in description["signatures"].values():
+        for parameter in [each for each in defaults if _may_be_secret(defaults[each], files)]:
+            del defaults[parameter]
+    return {
+        **description,
+        "source": {fingerprint: tuple(record)},
+        "arguments": arguments,
+        "ray_actors": list(reader.ray_actors),
+        "outlines": [outline],
+        "python": PYTHON,
+        # These replace the fields of pickled code.
+        "code": b"",
+        "companions": [],
+        "related": [],
+        "imports": [],
+        "parts": {},
+        "names": [],
+    }
+
+
+def _may_be_secret(default: object, files: SourceFiles) -> bool:
+    """Return whether a parameter default is a string that appears in none of the files."""
+    text = default.encode(errors="replace") if isinstance(default, str) else default
+    return isinstance(text, bytes) and not any(text in each for each in files.contents.values())
+
+
+def _digest_of(*texts: str) -> str:
+    return blake2b(ascii(texts).encode(), digest_size=16).hexdigest()
+
+
+class _ArgumentReader(ActorCodeReader):
+    """Reads arguments, identifying the application's classes and functions by name."""
+
+    def __init__(self, application: Application) -> None:
+        super().__init__(cyclic=True, deep=True)
+        self._application = application
+
+    def _class(self, cls: type) -> bytes:
+        return self._name_of(cls) or super()._class(cls)
+
+    def _function(self, function: FunctionType) -> bytes:
+        return self._name_of(function) or super()._function(function)
+
+    def _name_of(self, value: Any) -> bytes:
+        is_own = self._application.owns(value.__module__) and is_named(value)
+        return self.of(key_of(value)) if is_own else b""

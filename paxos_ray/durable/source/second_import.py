@@ -14,10 +14,11 @@ from typing import Final
 
 from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source.folders import unpacked
-from paxos_ray.durable.source.module_names import ModuleNames
-from paxos_ray.durable.source.pieces import SourceFiles, module_of
+from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.sharing import sharing_of
 from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.user_code.applications import module_of
+from paxos_ray.machines.user_code.imports.module_names import ModuleNames
 from paxos_ray.wire.errors import TimedOut
 
 log = logging.getLogger("paxos_ray")

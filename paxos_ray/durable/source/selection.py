@@ -1,27 +1,32 @@
 """Selects the files for a source deployment without importing or running anything."""
 
+import ast
 import logging
+import re
 import sys
 from collections.abc import Callable
 from contextlib import suppress
 from importlib.machinery import ModuleSpec, PathFinder
+from importlib.util import decode_source
 from pathlib import Path
+from typing import Final
 
 from paxos_ray.durable.source.changed_files import check_unchanged
 from paxos_ray.durable.source.distributions import metadata_files
 from paxos_ray.durable.source.file_search import FileSearch
 from paxos_ray.durable.source.ignored_files import IgnoredFiles, has_private_key, listed
-from paxos_ray.durable.source.import_scan import imported_packages
 from paxos_ray.durable.source.options import Source, is_module_name
 from paxos_ray.durable.source.pieces import SourceFiles as SourceFiles
-from paxos_ray.durable.source.pieces import module_of
 from paxos_ray.machines.errors import InvalidClass
-from paxos_ray.machines.pickling.user_modules import MAIN_MODULES, is_installed, is_on_every_node
+from paxos_ray.machines.user_code.applications import module_of
+from paxos_ray.machines.user_code.user_modules import MAIN_MODULES, is_installed, is_on_every_node
 from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")
 
 _MOVE = "Define it at the top level of a module, and import it from there"
+_IMPORT: Final = re.compile(r"from[ \t.](?:[\w. \t]*[ \t.])?import\b|import[ \t][\w., \t]+")
+_FIRST_NAME: Final = re.compile(r"(?:^from|^import|,)[ \t]*(\w+)")
 
 
 def has_source(cls: type) -> bool:
@@ -269,3 +274,29 @@ def _find_spec(package: str) -> ModuleSpec | None:
             if (spec := finder.find_spec(package, None)) is not None:
                 return spec
     return None
+
+
+def imported_packages(content: bytes, is_wanted: Callable[[str], bool]) -> set[str]:
+    """Return the top-level names in a file's `import` statements that satisfy `is_wanted`."""
+    try:
+        text = decode_source(content)
+    except SyntaxError, ValueError, LookupError:
+        return set()  # Python cannot import it either
+    # Parsing is slow and few files mention a wanted package, so try a regex first. It also matches
+    # strings and comments.
+    statements = _IMPORT.findall(text.replace("\\\n", " "))
+    names = {name for statement in statements for name in _FIRST_NAME.findall(statement)}
+    candidates = set(filter(is_wanted, names))
+    if not candidates:
+        return candidates
+    try:
+        tree = ast.parse(content)
+    except SyntaxError, ValueError, RecursionError:
+        return candidates  # another version of Python may accept the file
+    modules = []
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            modules += [alias.name for alias in node.names]
+        elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
+            modules.append(node.module)
+    return candidates & {module.partition(".")[0] for module in modules}

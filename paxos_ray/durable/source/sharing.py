@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from paxos_ray.durable.data.deployment_fields import SourceRecord
-from paxos_ray.durable.source.module_names import ModuleNames, Name, path_of
+from paxos_ray.machines.user_code.imports.module_names import ModuleNames, Name, path_of
 
 _WORKFLOW_NAMES: Final = "paxos_ray.workflow.", "paxos_ray.step.", "paxos_ray.agents."
 

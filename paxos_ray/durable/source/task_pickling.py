@@ -14,10 +14,10 @@ from typing import Any
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.source.modules import prefixed_version, version_of_module
 from paxos_ray.machines.context import current_context
-from paxos_ray.machines.pickling.annotations import annotations_of
-from paxos_ray.machines.pickling.applications import member_of, with_ordinary_names
-from paxos_ray.machines.pickling.by_name import KINDS, named_member, reduce_by_name
-from paxos_ray.machines.pickling.outlines import generic_parts
+from paxos_ray.machines.user_code.annotations import annotations_of
+from paxos_ray.machines.user_code.applications import member_of, with_ordinary_names
+from paxos_ray.machines.user_code.by_name import KINDS, named_member, reduce_by_name
+from paxos_ray.machines.user_code.outlines import generic_parts
 
 
 def reduce_for_task(value: Any) -> tuple[Any, ...] | None:

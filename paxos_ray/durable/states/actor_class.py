@@ -29,14 +29,12 @@ from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.calling.large_values import expand
 from paxos_ray.durable.calling.waiters import Arguments
 from paxos_ray.durable.code.deployment import check_constructor, functions_of
-from paxos_ray.durable.code.field_defaults import field_defaults_of
 from paxos_ray.durable.code.import_guard import ImportGuard, watch_imports
 from paxos_ray.durable.code.installed_code import installed_code
-from paxos_ray.durable.code.other_pythons import can_run_migration
 from paxos_ray.durable.code.program_code import ProgramCode
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.code.ray_handles import RESULT_WARNING, is_ray_handle
-from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error
+from paxos_ray.durable.code.versions import can_run_migration
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.owner import current_collections, touched_items
 from paxos_ray.durable.data.buffer_index import CHUNK_BYTES
@@ -51,22 +49,21 @@ from paxos_ray.durable.data.deployment_fields import (
 )
 from paxos_ray.durable.data.values import MESSAGE_BYTES, plain_pickle
 from paxos_ray.durable.hosted import hosting_of
-from paxos_ray.durable.states.answers import AnswerLoader
 from paxos_ray.durable.states.changed_types import ChangedTypes
 from paxos_ray.durable.states.imported_code import ImportedCode
-from paxos_ray.durable.states.loaded_code import LoadedCode
+from paxos_ray.durable.states.loaded_code import AnswerLoader, LoadedCode
 from paxos_ray.durable.states.own_code import OwnCode, PatchableMethods
 from paxos_ray.durable.states.pickled_code import PickledCode
 from paxos_ray.durable.states.state_buffers import Buffers
-from paxos_ray.durable.states.state_forms import actor_from, as_state, has_only_attributes
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
-    attributes_of,
+    actor_from,
+    as_state,
+    has_only_attributes,
     state_digest,
 )
 from paxos_ray.durable.states.state_reducer import StateReducer
 from paxos_ray.durable.states.state_splitting import BuffersTooLarge, Packed, StateSplitter
-from paxos_ray.durable.states.unfaithful_pickles import UnfaithfulPickle
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.classes.decorators import is_pinned, is_workflow
@@ -79,19 +76,16 @@ from paxos_ray.machines.errors import (
     TooLarge,
     format_error,
 )
-from paxos_ray.machines.pickling.applications import Application
-from paxos_ray.machines.pickling.by_value import (
-    Key,
-    Reduce,
-    pack,
-    unpack,
-    using,
-)
-from paxos_ray.machines.pickling.changed_classes import Mismatch
-from paxos_ray.machines.pickling.database_rows import has_row_library
-from paxos_ray.machines.pickling.exceptions import raised_here
-from paxos_ray.machines.pickling.layouts import Layout
-from paxos_ray.machines.pickling.unpickling import CODE_MARK
+from paxos_ray.machines.user_code.applications import Application, Key
+from paxos_ray.machines.user_code.by_value import Reduce, pack, unpack, using
+from paxos_ray.machines.user_code.changed_classes import Mismatch
+from paxos_ray.machines.user_code.checks.unfaithful_pickles import UnfaithfulPickle
+from paxos_ray.machines.user_code.database_rows import has_row_library
+from paxos_ray.machines.user_code.exceptions import TASK_MARK, as_task_error, raised_here
+from paxos_ray.machines.user_code.field_defaults import field_defaults_of
+from paxos_ray.machines.user_code.layouts import Layout
+from paxos_ray.machines.user_code.loader import CODE_MARK
+from paxos_ray.machines.user_code.reductions.common import attributes_of
 
 
 class FreshValue:

@@ -22,8 +22,8 @@ from paxos_ray.durable.code.field_types import (
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.owner import item_checks, touched_items
 from paxos_ray.durable.data.deployment_fields import Deployment
-from paxos_ray.durable.states.state_pickling import attributes_of
-from paxos_ray.machines.pickling.changed_classes import Mismatch
+from paxos_ray.machines.user_code.changed_classes import Mismatch
+from paxos_ray.machines.user_code.reductions.common import attributes_of
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 _PROMOTED: Final[dict[Any, Any]] = {float: Real, complex: Complex, bytes: bytes | bytearray}

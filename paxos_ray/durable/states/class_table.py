@@ -10,17 +10,19 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from paxos_ray.durable.code.code_reader import digest_of
-from paxos_ray.durable.code.constant_identity import storing_warning
 from paxos_ray.durable.code.import_guard import import_guard, note_imported
 from paxos_ray.durable.code.ray_ids import RayIds
 from paxos_ray.durable.code.reach import code_in
 from paxos_ray.durable.states.state_pickling import DeployedClassLoader
-from paxos_ray.machines.pickling.by_value import Key, keep_pickle, key_of, load_class
-from paxos_ray.machines.pickling.bytecode import imported_by
-from paxos_ray.machines.pickling.code_observers import on_loaded
-from paxos_ray.machines.pickling.stripped_classes import repair_class
-from paxos_ray.machines.pickling.structural_digest import examine_class
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.user_code.annotations import repair_class
+from paxos_ray.machines.user_code.applications import Key, key_of
+from paxos_ray.machines.user_code.by_value import keep_pickle
+from paxos_ray.machines.user_code.bytecode import imported_by
+from paxos_ray.machines.user_code.checks.constant_identity import storing_warning
+from paxos_ray.machines.user_code.digests.structural_digest import examine_class
+from paxos_ray.machines.user_code.loader import load_class
+from paxos_ray.machines.user_code.reducer import on_loaded
+from paxos_ray.machines.user_code.user_modules import is_user_module
 
 _READ_IN_FULL = (type, FunctionType, dict, list, tuple, set, frozenset)
 _FUNCTIONS = (FunctionType, type(cache(len)))

@@ -8,10 +8,7 @@ from types import FunctionType
 from typing import Any, override
 
 from paxos_ray.client.client import Client
-from paxos_ray.durable.code.class_survey import Survey
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
-from paxos_ray.durable.code.shared_values import ClassGuard, GlobalValueWatch
-from paxos_ray.durable.code.text_loading import load_migration
 from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source.loading import import_class
 from paxos_ray.durable.states.loaded_code import (
@@ -21,11 +18,16 @@ from paxos_ray.durable.states.loaded_code import (
     imported_class,
 )
 from paxos_ray.durable.states.state_pickling import has_finalizer
-from paxos_ray.machines.pickling.by_name import named_member
-from paxos_ray.machines.pickling.by_value import Catalogue, Key, key_of, load_class, unpack
-from paxos_ray.machines.pickling.layouts import Layout, layout_of
-from paxos_ray.machines.pickling.outlines import error_stand_in, is_outline
-from paxos_ray.machines.pickling.user_modules import MAIN_MODULES, is_user_module
+from paxos_ray.machines.user_code.applications import Key, key_of
+from paxos_ray.machines.user_code.by_name import named_member
+from paxos_ray.machines.user_code.by_value import Catalogue, unpack
+from paxos_ray.machines.user_code.checks.class_survey import Survey
+from paxos_ray.machines.user_code.checks.shared_values import ClassGuard, GlobalValueWatch
+from paxos_ray.machines.user_code.layouts import Layout, layout_of
+from paxos_ray.machines.user_code.loader import load_class
+from paxos_ray.machines.user_code.outlines import error_stand_in, is_outline
+from paxos_ray.machines.user_code.text_loading import load_migration
+from paxos_ray.machines.user_code.user_modules import MAIN_MODULES, is_user_module
 
 
 class ImportedCode(LoadedCode):

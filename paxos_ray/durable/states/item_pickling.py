@@ -2,13 +2,21 @@
 
 A class that is not deployed by name is stored with its code, which is far larger than most items.
 Each collection therefore stores that code once, under its own key, and items refer to the key.
+
+Items that contain only built-in values and NumPy's numbers have a fast path.
+A turn pickles every mutable item that it used, and test-loads those that changed. For a replay
+buffer, most of that time would go into looking for user code in the functions that rebuild arrays.
+The standard pickler writes the same bytes for these items, and they can always be loaded.
 """
 
 import pickle
+import sys
+from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from hashlib import blake2b
-from typing import Any, NamedTuple
+from io import BytesIO
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope
@@ -16,7 +24,6 @@ from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.table import ItemTable
 from paxos_ray.durable.data.values import MESSAGE_BYTES, plain_pickle, too_large
 from paxos_ray.durable.states.actor_class import ActorClass
-from paxos_ray.durable.states.array_items import ArrayItemPickler
 from paxos_ray.durable.states.state_pickling import state_digest, stored_code
 from paxos_ray.machines.actors.schema.item_rows import StoredItem
 from paxos_ray.machines.errors import (
@@ -26,10 +33,13 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
     format_error,
 )
-from paxos_ray.machines.pickling.by_value import code_in_pickles, key_of, pack, resolve
-from paxos_ray.machines.pickling.changed_classes import FieldMatcher
-from paxos_ray.machines.pickling.layouts import layout_of
+from paxos_ray.machines.user_code.applications import key_of
+from paxos_ray.machines.user_code.by_value import code_in_pickles, pack, resolve
+from paxos_ray.machines.user_code.changed_classes import FieldMatcher
+from paxos_ray.machines.user_code.layouts import layout_of
 from paxos_ray.machines.values.scalar_types import ATOMS
+
+_NUMERIC_CODES: Final = "?bhilqBHILQefdFD"
 
 
 class _CodeKey(NamedTuple):
@@ -162,3 +172,61 @@ def _key_of_code(cls: type) -> str:
     """Return the key for a class's code. It ignores the pickle, which varies between processes."""
     description = ascii((key_of(cls), layout_of(cls)))
     return "c" + blake2b(description.encode(), digest_size=8).hexdigest()
+
+
+class _OtherValue(Exception):
+    pass
+
+
+class _NumpyParts(NamedTuple):
+    """What NumPy's pickles consist of: values of these types, and the makers with these IDs."""
+
+    array: type | None = None
+    types: frozenset[type] = frozenset()
+    maker_ids: frozenset[int] = frozenset()
+
+
+@cache
+def _numpy_parts() -> _NumpyParts:
+    numpy = sys.modules["numpy"]
+    array = numpy.zeros(1)
+    reductions = array.__reduce_ex__(5), array.__reduce__(), array[0].__reduce__()
+    makers = numpy.ndarray, numpy.dtype, *(maker for maker, *_ in reductions)
+    dtypes = list(map(numpy.dtype, _NUMERIC_CODES))
+    types = frozenset((*map(type, dtypes), *(dtype.type for dtype in dtypes)))
+    return _NumpyParts(numpy.ndarray, types, frozenset(map(id, makers)))
+
+
+class ArrayItemPickler(pickle.Pickler):
+    """Pickles such items in one thread. `reduce` sees each array, and can veto the fast path."""
+
+    def __init__(self, reduce: Callable[[Any], object]) -> None:
+        self._buffer = BytesIO()
+        super().__init__(self._buffer, 5)
+        self._reduce = reduce
+        self._parts = _NumpyParts()  # until an item shows that the program uses NumPy
+
+    def pack(self, value: Any) -> bytes | None:
+        """Return an item's pickle, or None if it contains any other kind of value."""
+        try:
+            self.dump(value)
+            return self._buffer.getvalue()
+        except _OtherValue:
+            return None
+        finally:
+            self.clear_memo()
+            self._buffer.seek(0)
+            self._buffer.truncate()
+
+    def reducer_override(self, value: Any) -> Any:
+        """See `pickle.Pickler`. Not called for plain values."""
+        kind = type(value)
+        array, types, maker_ids = self._parts
+        if kind in types or id(value) in maker_ids:
+            return NotImplemented
+        if kind is array and self._reduce(value) is None:
+            return NotImplemented
+        if array is None and kind.__module__ == "numpy":
+            self._parts = _numpy_parts()
+            return self.reducer_override(value)
+        raise _OtherValue

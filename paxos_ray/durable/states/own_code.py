@@ -11,13 +11,9 @@ from weakref import WeakValueDictionary
 import cloudpickle
 
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.durable.code.class_survey import Survey
-from paxos_ray.durable.code.constant_identity import storing_warning
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.local_values import is_mock, lacks_local_values
 from paxos_ray.durable.code.program_code import ProgramCode
-from paxos_ray.durable.code.shared_values import ClassGuard, GlobalValueWatch
-from paxos_ray.durable.code.text_loading import load_migration
 from paxos_ray.durable.data.deployment_fields import Deployed, is_guarded, layouts_of
 from paxos_ray.durable.states.class_table import UnequalConstant
 from paxos_ray.durable.states.loaded_code import LoadedCode, check_not_moved, imported_class
@@ -26,18 +22,16 @@ from paxos_ray.durable.states.state_pickling import (
     has_finalizer,
     named_functions,
 )
-from paxos_ray.machines.pickling.applications import is_named
-from paxos_ray.machines.pickling.by_value import (
-    Catalogue,
-    Key,
-    class_of_caller,
-    key_of,
-    load_class,
-    resolve,
-)
-from paxos_ray.machines.pickling.layouts import Layout
-from paxos_ray.machines.pickling.outlines import error_stand_in, is_outline
-from paxos_ray.machines.pickling.user_modules import MAIN_MODULES, is_user_module
+from paxos_ray.machines.user_code.applications import Key, is_named, key_of
+from paxos_ray.machines.user_code.by_value import Catalogue, class_of_caller, resolve
+from paxos_ray.machines.user_code.checks.class_survey import Survey
+from paxos_ray.machines.user_code.checks.constant_identity import storing_warning
+from paxos_ray.machines.user_code.checks.shared_values import ClassGuard, GlobalValueWatch
+from paxos_ray.machines.user_code.layouts import Layout
+from paxos_ray.machines.user_code.loader import load_class
+from paxos_ray.machines.user_code.outlines import error_stand_in, is_outline
+from paxos_ray.machines.user_code.text_loading import load_migration
+from paxos_ray.machines.user_code.user_modules import MAIN_MODULES, is_user_module
 
 _FUNCTIONS: Final = (FunctionType, type(cache(len)))
 _LOAN_S: Final = 60.0  # a detached step's thread loads its call immediately

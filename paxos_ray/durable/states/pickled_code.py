@@ -1,22 +1,27 @@
-"""The code of a pickled deployment."""
+"""The code of a pickled deployment.
 
+A pickle contains the values of variables, but not the files that assigned them. An edited constant,
+which a pinned run must not see, looks the same as a setting that the program made at run time. The
+run therefore keeps its stored values, and the user is told which ones differ.
+"""
+
+import logging
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any, override
+from weakref import WeakKeyDictionary
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope
-from paxos_ray.durable.code.class_survey import survey_of
+from paxos_ray.durable.code.code_reader import digest_of
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.late_imports import changed_file_alarms
-from paxos_ray.durable.code.other_pythons import can_run
 from paxos_ray.durable.code.program_code import undefined_globals
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.code.ray_ids import RayIds
-from paxos_ray.durable.code.shared_values import ClassGuard, GlobalValueWatch
-from paxos_ray.durable.code.text_loading import load_migration
+from paxos_ray.durable.code.versions import can_run
 from paxos_ray.durable.data.deployment_fields import (
     Deployed,
     has_related,
@@ -26,30 +31,33 @@ from paxos_ray.durable.data.deployment_fields import (
 )
 from paxos_ray.durable.states.class_table import ClassTable
 from paxos_ray.durable.states.loaded_code import LoadedCode, check_not_moved
-from paxos_ray.durable.states.pickled_names import lend_names
 from paxos_ray.durable.states.state_pickling import (
     has_finalizer,
     named_functions,
     reduce_named,
 )
-from paxos_ray.durable.states.stored_variables import warn_of_stored_variables
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.errors import (
     InvalidClass,
     format_error,
 )
-from paxos_ray.machines.pickling.by_value import (
-    Catalogue,
-    Key,
-    class_of_caller,
-    key_of,
-)
-from paxos_ray.machines.pickling.layouts import Layout
-from paxos_ray.machines.pickling.missing_code import missing_functions
-from paxos_ray.machines.pickling.outlines import error_stand_in, is_outline, is_stand_in
-from paxos_ray.machines.pickling.structural_digest import examine_class
-from paxos_ray.machines.pickling.unpickling import loads
-from paxos_ray.machines.pickling.user_modules import MAIN_MODULES
+from paxos_ray.machines.user_code.applications import Key, key_of, member_of
+from paxos_ray.machines.user_code.by_value import Catalogue, class_of_caller
+from paxos_ray.machines.user_code.bytecode import global_names, nested_code
+from paxos_ray.machines.user_code.checks.class_survey import Survey, survey_of
+from paxos_ray.machines.user_code.checks.shared_values import ClassGuard, GlobalValueWatch
+from paxos_ray.machines.user_code.digests.structural_digest import examine_class
+from paxos_ray.machines.user_code.layouts import Layout
+from paxos_ray.machines.user_code.loader import loads
+from paxos_ray.machines.user_code.old_formats.bare_code import missing_functions
+from paxos_ray.machines.user_code.outlines import error_stand_in, is_outline, is_stand_in
+from paxos_ray.machines.user_code.pickled_names import lend_names
+from paxos_ray.machines.user_code.text_loading import load_migration
+from paxos_ray.machines.user_code.user_modules import MAIN_MODULES
+
+log = logging.getLogger("paxos_ray")
+
+_warned: WeakKeyDictionary[ProgramHosts, set[object]] = WeakKeyDictionary()
 
 
 class PickledCode(LoadedCode):
@@ -223,3 +231,57 @@ def _named(classes: list[type], names: list[Key]) -> dict[Key, type]:
                 break
         named.setdefault(key_of(cls), cls)
     return named
+
+
+def warn_of_stored_variables(hosts: ProgramHosts, deployment: Deployed, survey: Survey) -> None:
+    """Log the variables that differ, once per version. Values are omitted: they may be secrets."""
+    version = deployment["id"], deployment["version"]
+    warned = _warned.setdefault(hosts, set())
+    if version in warned:
+        return
+    if names := sorted(set(_differing_variables(survey))):
+        warned.add(version)
+        log.warning(
+            "runs pinned to version %s of %s use the values that these variables had when that "
+            "version was deployed, which differ from this program's: %.1000s. To give the runs the "
+            "current values, call move_runs. If your program sets them at run time, deploy with "
+            "source=True, so that future pinned runs use its unchanged modules",
+            deployment["version"],
+            deployment["class"],
+            ", ".join(names),
+        )
+
+
+def _differing_variables(survey: Survey) -> Iterator[str]:
+    by_module: dict[str, dict[str, Any]] = {}
+    for function in survey.functions:
+        scope = function.__globals__
+        used = {name: scope[name] for name in global_names(function.__code__) if name in scope}
+        by_module.setdefault(scope.get("__name__", ""), {}).update(used)
+        attributes = {name for code in nested_code(function.__code__) for name in code.co_names}
+        for module in used.values():
+            if type(module) is ModuleType:
+                members = {name: vars(module)[name] for name in attributes if name in vars(module)}
+                by_module.setdefault(module.__name__, {}).update(members)
+    for name, variables in by_module.items():
+        yield from _differences(name, variables, sys.modules.get(name))
+    for cls in survey.classes:
+        public = {
+            name: value for name, value in vars(cls).copy().items() if not name.startswith("_")
+        }
+        live = member_of(sys.modules.get(cls.__module__), cls.__qualname__)
+        yield from _differences(f"{cls.__module__}.{cls.__qualname__}", public, live)
+
+
+def _differences(owner: str, stored: Mapping[str, Any], live: object) -> Iterator[str]:
+    for name, value in stored.items():
+        current = getattr(live, "__dict__", {}).get(name, value)
+        is_code = callable(value) or type(value) is ModuleType or hasattr(type(value), "__get__")
+        if current is not value and not is_code and not _is_equal(value, current):
+            yield f"{owner}.{name}"
+
+
+def _is_equal(stored: object, live: object) -> bool:
+    with suppress(Exception):  # the live value cannot be pickled, unlike the stored one
+        return digest_of(stored, deep_classes=False) == digest_of(live, deep_classes=False)
+    return False

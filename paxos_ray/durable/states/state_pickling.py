@@ -1,6 +1,9 @@
-"""Handles the cases in which pickle alone would not restore an actor faithfully.
+"""Loads and compares actor state, where pickle alone would not restore an actor faithfully.
 
-None of them needs a new state format, so earlier releases can read the same pickles.
+State has two formats.
+The general format is a pickle of the actor itself. However, most actors have only plain attributes,
+such as numbers, strings and lists. Their state is a pickle of the attribute dict, which is much
+faster to write and load because it names no class.
 """
 
 import itertools
@@ -22,19 +25,26 @@ from paxos_ray.durable.code.ray_handles import (
     LostHandle,
     load_handle,
 )
-from paxos_ray.durable.collections.base import DurableCollection
-from paxos_ray.durable.states.added_attributes import added_attributes
-from paxos_ray.machines.pickling.array_contents import is_instance, table_content
-from paxos_ray.machines.pickling.by_name import named_member
-from paxos_ray.machines.pickling.by_value import Catalogue, Key, count_arguments, reduce_cached
-from paxos_ray.machines.pickling.changed_classes import RowMatcher
-from paxos_ray.machines.pickling.class_loader import ClassLoader, was_sent
-from paxos_ray.machines.pickling.graph_digest import GraphReader
-from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.durable.collections.base import DurableCollection, being_pickled
+from paxos_ray.machines.user_code.applications import Key
+from paxos_ray.machines.user_code.by_name import named_member
+from paxos_ray.machines.user_code.by_value import Catalogue
+from paxos_ray.machines.user_code.changed_classes import RowMatcher
+from paxos_ray.machines.user_code.digests.array_contents import is_instance, table_content
+from paxos_ray.machines.user_code.digests.graph_digest import GraphReader
+from paxos_ray.machines.user_code.layouts import Layout, layout_of
+from paxos_ray.machines.user_code.loader import ClassLoader, was_sent
+from paxos_ray.machines.user_code.reductions.added_attributes import added_attributes
+from paxos_ray.machines.user_code.reductions.common import (
+    attributes_of,
+    count_arguments,
+    reduce_cached,
+)
 from paxos_ray.released_names import keep_names
 
 stores_extras: ContextVar[bool] = ContextVar("paxos_ray stores extras", default=True)
 """Whether pickles and digests include *extras*, such as gradients. See `state_extras`."""
+_PICKLING_HOOKS = ("__getstate__", "__reduce__", "__reduce_ex__", "__getnewargs__", "__slots__")
 
 
 class StateLoader(RowMatcher):
@@ -154,7 +164,7 @@ class _StateReader(GraphReader):
     def _without_added(self, value: Any) -> bytes:
         if not (may_have_extras(value) and stores_extras.get()):
             return super()._object(value)
-        from paxos_ray.durable.states.state_extras import extras_of
+        from paxos_ray.machines.user_code.reductions.state_extras import extras_of
 
         return super()._object(value) + self._state(extras_of(value))
 
@@ -208,15 +218,6 @@ def reduce_named(value: Any, functions: Mapping[Key, FunctionType]) -> tuple[Any
 
 def _function_key(function: FunctionType) -> Key:
     return function.__globals__.get("__name__", ""), function.__code__.co_qualname
-
-
-def attributes_of(instance: Any) -> dict[str, Any]:
-    """Return an object's `__dict__`, or an empty dict, without invoking `__getattr__`."""
-    try:
-        attributes: dict[str, Any] = object.__getattribute__(instance, "__dict__")
-    except AttributeError:
-        return {}
-    return attributes
 
 
 @lru_cache(maxsize=1024)
@@ -283,6 +284,53 @@ def without_finalizer(cls: type) -> type:
     base: Any = ABCMeta if isinstance(cls, ABCMeta) else type
     subclass: type = base.__new__(type(cls), cls.__name__, (_NoFinalizer, cls), namespace)
     return subclass
+
+
+def has_only_attributes(cls: type) -> bool:
+    """Return whether an instance's state can be stored as just its `__dict__`."""
+    if layout_of(cls).form != "class":
+        return False
+    bases = cls.__mro__[:-1]  # without `object`
+    if any(name in vars(base) for base in bases for name in _PICKLING_HOOKS):
+        return False
+    return all(base.__module__ != "builtins" for base in bases)
+
+
+def actor_from(value: Any, cls: Any, is_plain_class: bool, is_copy: bool) -> Any:
+    """Rebuild an actor from an unpickled state `value` in either format.
+
+    `is_plain_class` is the result of `has_only_attributes`. The class may have gained slots or a
+    `__setstate__` since a dict was stored. With `is_copy`, the actor is created without its
+    `__del__`.
+    """
+    if type(value) is not dict:
+        return value
+    actual: Any = without_finalizer(cls) if is_copy and has_finalizer(cls) else cls
+    try:
+        actor = actual.__new__(actual)
+    except TypeError:  # `__new__` requires the constructor's arguments
+        actor = object.__new__(actual)
+    if hasattr(actual, "__setstate__") and layout_of(cls).form == "class":
+        actor.__setstate__(value)
+    elif is_plain_class:
+        attributes_of(actor).update(value)
+    else:
+        for name, attribute in value.items():
+            object.__setattr__(actor, name, attribute)
+    return actor
+
+
+def as_state[T](work: Callable[[Any], T], argument: Any) -> T:
+    """Call a function that pickles, loads or digests a state.
+
+    During the call, `__getstate__` and `__setstate__` cannot access collection items, because the
+    items are not part of the state.
+    """
+    token = being_pickled.set(True)
+    try:
+        return work(argument)
+    finally:
+        being_pickled.reset(token)
 
 
 keep_names(__name__)

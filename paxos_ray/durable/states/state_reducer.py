@@ -13,35 +13,41 @@ from typing import TYPE_CHECKING, Any, Final
 
 from paxos_ray.client.steps import current_step
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
-from paxos_ray.durable.code.process_values import is_generator, reduce_singleton
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE, LostHandle, is_ray_handle
-from paxos_ray.durable.code.shared_values import is_sampled
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import reduce_in_state
-from paxos_ray.durable.states.added_attributes import reduce_with_added
 from paxos_ray.durable.states.buffer_reducers import reduce_arrow_slice
 from paxos_ray.durable.states.loaded_code import LoadedCode
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
-    attributes_of,
     finalizer_warning,
     has_finalizer,
     intercepts_attributes,
     may_have_extras,
     stores_extras,
 )
-from paxos_ray.durable.states.unfaithful_pickles import may_be_unfaithful, reduce_faithfully
-from paxos_ray.machines.pickling.array_contents import is_instance
-from paxos_ray.machines.pickling.by_value import count_arguments, pack, resolve
-from paxos_ray.machines.pickling.bytecode import assignments
-from paxos_ray.machines.pickling.converted import reduce_converted
-from paxos_ray.machines.pickling.database_rows import is_model
-from paxos_ray.machines.pickling.exceptions import reduction
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.user_code.by_value import pack, resolve
+from paxos_ray.machines.user_code.bytecode import assignments
+from paxos_ray.machines.user_code.checks.shared_values import is_sampled
+from paxos_ray.machines.user_code.checks.unfaithful_pickles import (
+    may_be_unfaithful,
+    reduce_faithfully,
+)
+from paxos_ray.machines.user_code.database_rows import is_model
+from paxos_ray.machines.user_code.digests.array_contents import is_instance
+from paxos_ray.machines.user_code.exceptions import reduction
+from paxos_ray.machines.user_code.reductions.added_attributes import reduce_with_added
+from paxos_ray.machines.user_code.reductions.common import (
+    attributes_of,
+    count_arguments,
+    reduce_converted,
+)
+from paxos_ray.machines.user_code.reductions.process_values import is_generator, reduce_singleton
+from paxos_ray.machines.user_code.user_modules import is_user_module
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 if TYPE_CHECKING:
-    from paxos_ray.durable.states.state_extras import ExtrasReducer
+    from paxos_ray.machines.user_code.reductions.state_extras import ExtrasReducer
 
 _VIEWS: Final[dict[type, Callable[[Any], Any]]] = {
     MappingProxyType: MappingProxyType,
@@ -136,7 +142,7 @@ class StateReducer:
         elif is_model(cls):
             self.warn_of_row(cls)
         elif may_have_extras(value):
-            from paxos_ray.durable.states.state_extras import ExtrasReducer
+            from paxos_ray.machines.user_code.reductions.state_extras import ExtrasReducer
 
             self._extras = self._extras or ExtrasReducer(self._warn)
             self._with_extras.add(cls)

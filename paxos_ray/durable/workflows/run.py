@@ -42,7 +42,7 @@ from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.schema.keys import ActorKey, encode_key
 from paxos_ray.machines.actors.schema.run_rows import OutputPage
-from paxos_ray.machines.pickling.changed_classes import unpack_result
+from paxos_ray.machines.user_code.changed_classes import unpack_result
 from paxos_ray.machines.values.checks import Duration, integer
 from paxos_ray.system import real_time
 

@@ -34,7 +34,7 @@ from paxos_ray.handles.idempotency import StepKeys
 from paxos_ray.machines.actors.schema.holders import tag_of
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.errors import HostCrashed, format_error
-from paxos_ray.machines.pickling.exceptions import pack_raised, raised_here
+from paxos_ray.machines.user_code.exceptions import pack_raised, raised_here
 
 MAX_LOSSES: Final = 10
 """A step fails after this many consecutive hosts die while running it."""

@@ -9,7 +9,7 @@ from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.workflows.run import note_pickled
 from paxos_ray.handles.identified import Identified
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP, digest_in, shared_prefix
-from paxos_ray.machines.pickling.changed_classes import unpack_result
+from paxos_ray.machines.user_code.changed_classes import unpack_result
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import ValueLost

@@ -28,23 +28,27 @@ from zoneinfo import ZoneInfo
 from paxos_ray.machines.classes.decorators import methods_of
 from paxos_ray.machines.classes.running_method import in_replicated_method
 from paxos_ray.machines.level import FIRST, Feature
-from paxos_ray.machines.pickling.annotations import signature_of
-from paxos_ray.machines.pickling.array_contents import (
+from paxos_ray.machines.user_code.annotations import signature_of
+from paxos_ray.machines.user_code.digests.array_contents import (
     frame_content,
     is_frame,
     is_table,
     table_content,
     tensor_content,
 )
-from paxos_ray.machines.pickling.portable_reductions import (
+from paxos_ray.machines.user_code.digests.portable_reductions import (
     URLS,
     VARYING,
     Reduction,
     portable_reduction,
     url_reduction,
 )
-from paxos_ray.machines.pickling.stored_code import text_of
-from paxos_ray.machines.pickling.structural_digest import DIGEST_BYTES, StructureReader, read_with
+from paxos_ray.machines.user_code.digests.structural_digest import (
+    DIGEST_BYTES,
+    StructureReader,
+    read_with,
+)
+from paxos_ray.machines.user_code.stored_code import text_of
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 Parameters = tuple[list[str], dict[str, Any]]

@@ -10,7 +10,7 @@ from inspect import Parameter
 from types import FunctionType
 from typing import Any, NamedTuple
 
-from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 

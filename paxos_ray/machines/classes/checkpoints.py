@@ -36,9 +36,9 @@ from paxos_ray.machines.classes.timers import TimerOrders
 from paxos_ray.machines.context import within
 from paxos_ray.machines.errors import CannotSnapshot, InvalidArguments, QueryWrites, format_error
 from paxos_ray.machines.level import LEVEL, Feature
-from paxos_ray.machines.pickling.by_value import Catalogue, pack, unpack
-from paxos_ray.machines.pickling.changed_classes import unpack_arguments
-from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.user_code.by_value import Catalogue, pack, unpack
+from paxos_ray.machines.user_code.changed_classes import unpack_arguments
+from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
 from paxos_ray.machines.values.reprs import escaped_lines
 
 log = logging.getLogger("paxos_ray")

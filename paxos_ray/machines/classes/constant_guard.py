@@ -15,9 +15,9 @@ compares everything.
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from paxos_ray.machines.classes.constant_finder import MAX_COST, find_constants
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.errors import ConstantChanged
+from paxos_ray.machines.user_code.checks.constant_finder import MAX_COST, find_constants
 
 
 class ConstantGuard:

@@ -20,7 +20,7 @@ from types import FunctionType
 from typing import Any, NamedTuple, overload
 
 from paxos_ray.machines.errors import InvalidClass, UnknownMethod
-from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.values.checks import native
 from paxos_ray.released_names import keep_names
 

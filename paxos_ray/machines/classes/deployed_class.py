@@ -9,7 +9,6 @@ from io import BytesIO
 from typing import Any
 
 from paxos_ray.machines.classes.call_digest import signatures_of
-from paxos_ray.machines.classes.constant_finder import unpicklable
 from paxos_ray.machines.classes.constant_guard import ConstantGuard
 from paxos_ray.machines.classes.decorators import (
     ARGUMENT_BYTES,
@@ -31,22 +30,20 @@ from paxos_ray.machines.errors import (
     WrongKind,
     format_error,
 )
-from paxos_ray.machines.pickling.by_value import (
-    Key,
+from paxos_ray.machines.user_code.applications import Key, key_of
+from paxos_ray.machines.user_code.by_value import (
     LimitedBuffer,
     Reduce,
-    key_of,
-    load_class,
     pack,
     pack_class,
     pack_with_code,
-    was_sent,
 )
-from paxos_ray.machines.pickling.fingerprint import fingerprint, fingerprints
-from paxos_ray.machines.pickling.result_size import result_size
-from paxos_ray.machines.pickling.stored_code import PYTHON as PYTHON
-from paxos_ray.machines.pickling.structural_digest import examine_class
-from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
+from paxos_ray.machines.user_code.checks.constant_finder import unpicklable
+from paxos_ray.machines.user_code.digests.fingerprint import fingerprint, fingerprints
+from paxos_ray.machines.user_code.digests.structural_digest import examine_class, result_size
+from paxos_ray.machines.user_code.loader import load_class, was_sent
+from paxos_ray.machines.user_code.stored_code import PYTHON as PYTHON
+from paxos_ray.machines.user_code.user_modules import including_package_of, is_user_module
 
 log = logging.getLogger("paxos_ray")
 

@@ -35,10 +35,10 @@ from paxos_ray.machines.errors import (
     island_full,
 )
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.pickling.by_value import Catalogue
-from paxos_ray.machines.pickling.stored_code import has_bare_bytecode
-from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.machines.replies import ERROR, RESULT, Reply
+from paxos_ray.machines.user_code.by_value import Catalogue
+from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
+from paxos_ray.machines.user_code.old_formats.bare_code import has_bare_bytecode
 
 
 class DeployedObject:

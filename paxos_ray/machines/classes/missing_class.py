@@ -17,10 +17,10 @@ from paxos_ray.machines.classes.services import ObjectServices
 from paxos_ray.machines.classes.timers import Timers
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import CannotSnapshot, ClassNeeded, InvalidSnapshot
-from paxos_ray.machines.pickling.migration_identity import short_name
-from paxos_ray.machines.pickling.missing_code import missing_functions
-from paxos_ray.machines.pickling.structural_digest import structural_digest
-from paxos_ray.machines.pickling.unpickling import CODE_MARK
+from paxos_ray.machines.user_code.digests.fingerprint import short_name
+from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
+from paxos_ray.machines.user_code.loader import CODE_MARK
+from paxos_ray.machines.user_code.old_formats.bare_code import missing_functions
 from paxos_ray.machines.values.reprs import escaped_lines
 
 log = logging.getLogger("paxos_ray")

@@ -19,14 +19,13 @@ from paxos_ray.machines.errors import (
     format_error,
     from_reply,
 )
-from paxos_ray.machines.pickling.applications import with_ordinary_names
-from paxos_ray.machines.pickling.by_value import pack
-from paxos_ray.machines.pickling.changed_classes import receiver, unpack_result
-from paxos_ray.machines.pickling.exceptions import pack_raised, raised_here, reduction, text_of
-from paxos_ray.machines.pickling.http_credentials import Redactor
-from paxos_ray.machines.pickling.result_size import result_size
-from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.machines.replies import ERROR, RAISED, RESULT, Reply
+from paxos_ray.machines.user_code.applications import with_ordinary_names
+from paxos_ray.machines.user_code.by_value import pack
+from paxos_ray.machines.user_code.changed_classes import receiver, unpack_result
+from paxos_ray.machines.user_code.digests.structural_digest import result_size, structural_digest
+from paxos_ray.machines.user_code.exceptions import pack_raised, raised_here, reduction, text_of
+from paxos_ray.machines.user_code.reductions.http_credentials import Redactor
 from paxos_ray.machines.values.reprs import escaped_lines
 from paxos_ray.machines.values.scalar_types import ATOMS
 from paxos_ray.machines.values.sizes import check_answer

@@ -33,8 +33,8 @@ from paxos_ray.machines.errors import (
     format_error,
 )
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.replies import ERROR, OK, Reply
+from paxos_ray.machines.user_code.by_value import unpack
 
 
 class LocalRunner:

@@ -16,12 +16,13 @@ from paxos_ray.machines.classes.timers import TimerOrder, Timers
 from paxos_ray.machines.classes.upgrade import has_same_code
 from paxos_ray.machines.errors import ClassNeeded, InvalidClass, format_error
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.pickling.annotations import signature_of
-from paxos_ray.machines.pickling.by_value import Classes, Key, makes_code, pack, unpack
-from paxos_ray.machines.pickling.changed_classes import FieldMatcher, Mismatch
-from paxos_ray.machines.pickling.layouts import layouts_in
-from paxos_ray.machines.pickling.missing_code import missing_functions
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.user_code.annotations import signature_of
+from paxos_ray.machines.user_code.applications import Key
+from paxos_ray.machines.user_code.by_value import Classes, makes_code, pack, unpack
+from paxos_ray.machines.user_code.changed_classes import FieldMatcher, Mismatch
+from paxos_ray.machines.user_code.layouts import layouts_in
+from paxos_ray.machines.user_code.old_formats.bare_code import missing_functions
+from paxos_ray.machines.user_code.user_modules import is_user_module
 
 _REPLACE = "give the new version of the class another name, and let migrate replace the instances"
 

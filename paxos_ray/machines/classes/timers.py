@@ -14,9 +14,9 @@ from paxos_ray.machines.classes.deployed_class import DeployedClass
 from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, format_error
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.paging.weighing import Weighing
-from paxos_ray.machines.pickling.annotations import signature_of
-from paxos_ray.machines.pickling.by_value import Catalogue, pack
 from paxos_ray.machines.standard.schedule import Schedule
+from paxos_ray.machines.user_code.annotations import signature_of
+from paxos_ray.machines.user_code.by_value import Catalogue, pack
 from paxos_ray.machines.values.paged_snapshot import Frozen
 from paxos_ray.machines.values.sizes import heft_of
 

@@ -17,23 +17,16 @@ from paxos_ray.machines.classes.deployed_class import (
     pack_for_deployment,
 )
 from paxos_ray.machines.errors import AlreadyDeployed, InvalidArguments, InvalidClass, format_error
-from paxos_ray.machines.pickling.by_value import (
-    Catalogue,
-    Classes,
-    Key,
-    key_of,
-    load_class,
-    pack_class,
-    pack_function,
-    was_sent,
-)
-from paxos_ray.machines.pickling.fingerprint import base_of, wrapped_digest
-from paxos_ray.machines.pickling.fingerprint import fingerprint as fingerprint_of
-from paxos_ray.machines.pickling.layouts import layouts_in
-from paxos_ray.machines.pickling.missing_code import missing_functions
-from paxos_ray.machines.pickling.structural_digest import differences, examine_class
-from paxos_ray.machines.pickling.text_fingerprint import text_fingerprint
-from paxos_ray.machines.pickling.user_modules import including_package_of
+from paxos_ray.machines.user_code.applications import Key, key_of
+from paxos_ray.machines.user_code.by_value import Catalogue, Classes, pack_class, pack_function
+from paxos_ray.machines.user_code.digests.fingerprint import base_of, wrapped_digest
+from paxos_ray.machines.user_code.digests.fingerprint import fingerprint as fingerprint_of
+from paxos_ray.machines.user_code.digests.structural_digest import differences, examine_class
+from paxos_ray.machines.user_code.layouts import layouts_in
+from paxos_ray.machines.user_code.loader import load_class, was_sent
+from paxos_ray.machines.user_code.old_formats.bare_code import missing_functions
+from paxos_ray.machines.user_code.text_fingerprint import text_fingerprint
+from paxos_ray.machines.user_code.user_modules import including_package_of
 
 Comparison = Literal["same", "moved", "different", "former", "unknown"]
 """How a class relates to the deployed one.

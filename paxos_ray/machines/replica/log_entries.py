@@ -11,8 +11,8 @@ from paxos_ray.core.renamed import formerly_promise, takes_promise
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.errors import Malformed
 from paxos_ray.machines.operations import Batch, Open, Operation, decode, kind_in_name, without_key
-from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.replies import RAISED, RESULT, Reply, decode_replies, is_repeated
+from paxos_ray.machines.user_code.by_value import unpack
 from paxos_ray.machines.values.checks import native
 from paxos_ray.machines.values.reprs import safe_repr
 from paxos_ray.machines.values.scalar_types import normalized, write

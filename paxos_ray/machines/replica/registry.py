@@ -40,7 +40,6 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.machine import Change, Machine
 from paxos_ray.machines.operations import KEYED, REGISTRY, Operation, kind_in_name, runs_code
-from paxos_ray.machines.pickling.stored_code import has_bare_bytecode
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
 from paxos_ray.machines.replica.kinds import KINDS, NEED_DEPLOYMENT, NEED_ROOM, new
 from paxos_ray.machines.replica.message_router import MessageRouter
@@ -57,6 +56,7 @@ from paxos_ray.machines.standard.leases import LeasedObject
 from paxos_ray.machines.standard.rate_clock import ClockJump
 from paxos_ray.machines.standard.rate_limiter import RateLimiter
 from paxos_ray.machines.stored.tables import StoredTables, TablePlace
+from paxos_ray.machines.user_code.old_formats.bare_code import has_bare_bytecode
 from paxos_ray.machines.values.argument_kinds import rows_of
 
 DEPLOYED = "object"

@@ -19,8 +19,8 @@ from typing import Any, NamedTuple
 
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.standard.roles import Arguments, Role
+from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.values.argument_kinds import ArgumentKind
 from paxos_ray.machines.values.checks import in_milliseconds, native
 from paxos_ray.machines.values.convert import converted

@@ -18,7 +18,7 @@ from io import BytesIO
 from pathlib import Path
 from typing import Any
 
-from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.storage.remote import requests
 from paxos_ray.storage.remote.requests import Request
 from paxos_ray.wire.errors import StorageError

@@ -8,7 +8,7 @@ import copyreg
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
 from paxos_ray.machines.values.reprs import safe_repr
 
 type Route = tuple[int, ...]

@@ -23,8 +23,8 @@ from paxos_ray.machines import (
     encode_raise,
 )
 from paxos_ray.machines.operations import SEED_BYTES, encode_clock
-from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.machines.replies import deterministic_part as of_reply
+from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
 from paxos_ray.testing.determinism.diff import Route, ValueView, difference
 from paxos_ray.testing.determinism.fork_server import fork_server
 from paxos_ray.testing.determinism.replica_process import CopyOutput

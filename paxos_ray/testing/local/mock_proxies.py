@@ -17,8 +17,8 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from paxos_ray.durable.states.state_pickling import reduce_slotted
-from paxos_ray.machines.pickling.exceptions import reduction
-from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
+from paxos_ray.machines.user_code.exceptions import reduction
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 _PLAIN: Final = frozenset((*ATOMS, tuple, list, dict, set, frozenset))

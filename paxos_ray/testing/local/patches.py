@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from paxos_ray.machines.classes.decorators import is_workflow
-from paxos_ray.machines.pickling.code_observers import observing, on_loaded
-from paxos_ray.machines.pickling.structural_digest import ABSENT
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.user_code.digests.structural_digest import ABSENT
+from paxos_ray.machines.user_code.reducer import observing, on_loaded
+from paxos_ray.machines.user_code.user_modules import is_user_module
 from paxos_ray.machines.values.scalar_types import ATOMS
 from paxos_ray.testing.local.mock_proxies import Bridge, is_mock
 

@@ -36,7 +36,7 @@ from paxos_ray.durable.runtime.diagnostics.watched_activations import (
 )
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.runner import Runner
-from paxos_ray.durable.states.state_pickling import attributes_of, state_digest
+from paxos_ray.durable.states.state_pickling import state_digest
 from paxos_ray.durable.workflows.activation.effects import Effects
 from paxos_ray.durable.workflows.activation.reaction import Answer
 from paxos_ray.durable.workflows.execution import Misfit
@@ -47,8 +47,9 @@ from paxos_ray.machines.actors.schema.run_rows import RUNNING, WAITING
 from paxos_ray.machines.classes.decorators import is_live
 from paxos_ray.machines.classes.running_method import workflow_threads
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.pickling.changed_classes import unpack_result
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.user_code.changed_classes import unpack_result
+from paxos_ray.machines.user_code.reductions.common import attributes_of
+from paxos_ray.machines.user_code.user_modules import is_user_module
 from paxos_ray.system.frames import profiling
 from paxos_ray.testing.determinism.diff import difference, digest, view
 from paxos_ray.testing.local.plan import Plan

@@ -4,8 +4,8 @@ from typing import Any
 
 from paxos_ray.citizen.object_process.proxy import ProcessProxy
 from paxos_ray.machines import Applied, Replica, encode_raise
-from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.replies import deterministic_part
+from paxos_ray.machines.user_code.by_value import pack
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop
 

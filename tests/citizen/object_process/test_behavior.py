@@ -31,8 +31,8 @@ from paxos_ray.machines.classes import checkpoints, undo
 from paxos_ray.machines.classes.results import without_digests
 from paxos_ray.machines.classes.upgrade import successor_of
 from paxos_ray.machines.errors import CannotSnapshot
-from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.replies import deterministic_part
+from paxos_ray.machines.user_code.by_value import pack
 from tests.citizen.forks import children_of
 from tests.citizen.object_process.pairs import Pair
 from tests.machines.classes.constant_users import Begins

@@ -8,8 +8,8 @@ import pytest
 from paxos_ray import OperationFailed, TooLarge
 from paxos_ray.machines import Reply, value_of
 from paxos_ray.machines.classes.results import without_digests
-from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.replica.long_answers import LongAnswer
+from paxos_ray.machines.user_code.by_value import pack
 from paxos_ray.serving.pauses import with_pauses
 from tests.citizen.object_process.pairs import Pair
 from tests.machines.users import Archive

@@ -12,7 +12,7 @@ from paxos_ray import DurableList, context, step, workflow
 from paxos_ray.cli.ui.texts import literal
 from paxos_ray.durable.data.deployment_fields import LayoutChange
 from paxos_ray.durable.inspection import load_without_code
-from paxos_ray.machines.pickling.by_value import pack, resolve
+from paxos_ray.machines.user_code.by_value import pack, resolve
 from tests.support.soon import SOON_S, until
 
 TOKEN = "sk-0123456789"

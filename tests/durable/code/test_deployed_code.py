@@ -13,7 +13,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.durable.code import deployment
-from paxos_ray.durable.code.process_values import reduce_fresh
+from paxos_ray.machines.user_code.reductions.process_values import reduce_fresh
 from paxos_ray.testing import LocalIsland
 
 pytestmark = pytest.mark.slow

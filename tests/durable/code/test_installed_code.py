@@ -8,7 +8,7 @@ import pytest
 
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.runtime.detached.detached import AttemptProcess
-from paxos_ray.machines.pickling import user_modules
+from paxos_ray.machines.user_code import user_modules
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S
 

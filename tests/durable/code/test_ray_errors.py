@@ -6,8 +6,12 @@ import pickle
 import pytest
 from ray.exceptions import RayTaskError
 
-from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error
-from paxos_ray.machines.pickling.exceptions import pack_raised, raised_here
+from paxos_ray.machines.user_code.exceptions import (
+    TASK_MARK,
+    as_task_error,
+    pack_raised,
+    raised_here,
+)
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S, until

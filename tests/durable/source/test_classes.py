@@ -3,9 +3,9 @@
 import pytest
 
 from paxos_ray.durable.deploy import plans
-from paxos_ray.machines.pickling.applications import Application
-from paxos_ray.machines.pickling.by_value import Catalogue, pack
-from paxos_ray.machines.pickling.changed_classes import unpack_result
+from paxos_ray.machines.user_code.applications import Application
+from paxos_ray.machines.user_code.by_value import Catalogue, pack
+from paxos_ray.machines.user_code.changed_classes import unpack_result
 from tests.durable.runs import reaches
 from tests.durable.source.projects import stored_bytes
 from tests.support.soon import SOON_S

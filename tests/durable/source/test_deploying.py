@@ -408,9 +408,9 @@ VALUES = [Model(value=7), Data(7), Frozen(7), Attrs(7), Tuple(7), Number.SEVEN, 
 
 
 def test_a_program_without_the_application_reads_values_and_passes_them_on(project):
-    from paxos_ray.machines.pickling.applications import Application
-    from paxos_ray.machines.pickling.by_value import Catalogue, pack
-    from paxos_ray.machines.pickling.changed_classes import unpack_result
+    from paxos_ray.machines.user_code.applications import Application
+    from paxos_ray.machines.user_code.by_value import Catalogue, pack
+    from paxos_ray.machines.user_code.changed_classes import unpack_result
 
     shop = project.release({"shop/orders.py": VALUES})
     packed = pack((shop.VALUES, shop.Declined("no")), Catalogue({}, Application(["shop"])))

@@ -6,8 +6,8 @@ import pytest
 
 from paxos_ray import InvalidArgument, InvalidClass, Source, TooLarge
 from paxos_ray.durable.data.deployment_fields import SourceRecord, source_of
-from paxos_ray.durable.source.describing import describe_source
 from paxos_ray.durable.source.pieces import SourceFiles
+from paxos_ray.durable.source.releasing import describe_source
 
 ORDERS = """
 KEY = "sk-" + "secret"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos_ray.durable.source.import_scan import imported_packages
+from paxos_ray.durable.source.selection import imported_packages
 
 
 @pytest.mark.parametrize(

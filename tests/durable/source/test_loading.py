@@ -11,7 +11,7 @@ from paxos_ray import StorageError, UnknownObject
 from paxos_ray.durable.source import loading
 from paxos_ray.durable.source.loading import ImportFailed, import_class, note_imported_source
 from paxos_ray.durable.source.modules import PrefixedVersion
-from paxos_ray.machines.pickling.applications import Application
+from paxos_ray.machines.user_code.applications import Application
 from tests.durable.source.versions import stored
 
 pytestmark = pytest.mark.usefixtures("install")

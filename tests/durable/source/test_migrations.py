@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from paxos_ray import InvalidClass, MigrationChanged, MigrationFailed, check_runs
-from paxos_ray.machines.pickling import user_modules
+from paxos_ray.machines.user_code import user_modules
 from tests.durable.runs import reaches
 from tests.durable.source.projects import stored_bytes
 

@@ -3,14 +3,9 @@
 import pytest
 
 from paxos_ray import UpgradeNeeded
-from paxos_ray.durable.source.pieces import (
-    SourceFiles,
-    is_metadata,
-    module_of,
-    read_files,
-    read_listings,
-)
+from paxos_ray.durable.source.pieces import SourceFiles, is_metadata, read_files, read_listings
 from paxos_ray.machines.actors.schema.source_rows import Piece, children_of
+from paxos_ray.machines.user_code.applications import module_of
 
 PIECE_BYTES = 256 << 10
 

@@ -3,7 +3,7 @@
 import sys
 from pathlib import Path
 
-from paxos_ray.durable.source.search_path import forget_earlier_versions
+from paxos_ray.durable.source.folders import forget_earlier_versions
 from paxos_ray.durable.source.startup.sitecustomize import FOLDER_VARIABLE
 
 

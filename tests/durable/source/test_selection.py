@@ -15,7 +15,7 @@ import pytest
 from paxos_ray import InvalidArgument, InvalidClass, Source, TooLarge, system
 from paxos_ray.durable.source import file_search
 from paxos_ray.durable.source.selection import has_source, select_files
-from paxos_ray.machines.pickling import user_modules
+from paxos_ray.machines.user_code import user_modules
 
 ORDERS = """
 import dataclasses, functools

@@ -3,8 +3,8 @@
 import pytest
 
 from paxos_ray.durable.data.deployment_fields import SourceRecord
-from paxos_ray.durable.source.module_names import ModuleNames
 from paxos_ray.durable.source.sharing import pinned_modules, sharing_of
+from paxos_ray.machines.user_code.imports.module_names import ModuleNames
 
 RECORD = SourceRecord("", ["shop"], "shop.orders", "Order", [], [], ["shop.models"])
 

@@ -9,7 +9,7 @@ import pytest
 from ray import cloudpickle
 
 from paxos_ray.durable.source.task_pickling import member_in_version, reduce_for_task
-from paxos_ray.machines.pickling.class_loader import load_class
+from paxos_ray.machines.user_code.loader import load_class
 from paxos_ray.transport import ray_internals
 from tests.durable.source.versions import beside, running
 

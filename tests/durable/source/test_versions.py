@@ -25,7 +25,7 @@ from paxos_ray.durable.source.startup.sitecustomize import (
     PACKAGES_VARIABLE,
     PackageFinder,
 )
-from paxos_ray.machines.pickling.applications import Application
+from paxos_ray.machines.user_code.applications import Application
 from paxos_ray.system.process_changes import Hold
 from tests.durable.source.versions import beside, running, stored
 

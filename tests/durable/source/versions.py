@@ -16,7 +16,7 @@ from paxos_ray.durable.source.modules import MainVersion, PrefixedVersion
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.startup.sitecustomize import PackageFinder
 from paxos_ray.machines.context import current_context
-from paxos_ray.machines.pickling.applications import Application
+from paxos_ray.machines.user_code.applications import Application
 from paxos_ray.system.process_changes import Hold
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from paxos_ray.durable.states.array_items import ArrayItemPickler
-from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.durable.states.item_pickling import ArrayItemPickler
+from paxos_ray.machines.user_code.by_value import pack
 
 np = pytest.importorskip("numpy")
 

@@ -14,11 +14,11 @@ import pytest
 
 import paxos_ray
 from paxos_ray import ConstantChanged, InvalidClass, query, workflow
-from paxos_ray.durable.code.class_survey import survey_of
-from paxos_ray.durable.code.shared_values import ClassGuard
 from paxos_ray.durable.deploy.class_attributes import refuse_changed_class_attributes
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.user_code.checks.class_survey import survey_of
+from paxos_ray.machines.user_code.checks.shared_values import ClassGuard
 from paxos_ray.testing import LocalIsland
 from tests.support.soon import until
 

@@ -15,7 +15,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import DurableDict, query, step, testing, workflow
-from paxos_ray.durable.states.added_attributes import library_subclass
+from paxos_ray.machines.user_code.reductions.added_attributes import library_subclass
 from paxos_ray.testing import LocalIsland
 
 
@@ -192,7 +192,9 @@ def test_an_attribute_that_cannot_be_stored_is_refused_except_in_a_stored_state(
 ) -> None:
     actor = reloading.actors("others", Other)[1]
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr("paxos_ray.durable.states.added_attributes._HOOKS", {"__init__"})
+        earlier_release.setattr(
+            "paxos_ray.machines.user_code.reductions.added_attributes._HOOKS", {"__init__"}
+        )
         library_subclass.cache_clear()
         actor.lock()
     library_subclass.cache_clear()

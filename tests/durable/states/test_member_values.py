@@ -3,9 +3,10 @@
 import pytest
 
 from paxos_ray.durable.code import deployment
-from paxos_ray.machines.pickling.by_value import Catalogue, key_of, pack
-from paxos_ray.machines.pickling.changed_classes import unpack_arguments
-from paxos_ray.machines.pickling.layouts import layout_of
+from paxos_ray.machines.user_code.applications import key_of
+from paxos_ray.machines.user_code.by_value import Catalogue, pack
+from paxos_ray.machines.user_code.changed_classes import unpack_arguments
+from paxos_ray.machines.user_code.layouts import layout_of
 
 pytestmark = pytest.mark.slow
 

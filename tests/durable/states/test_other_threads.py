@@ -17,12 +17,14 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.durable.code.class_survey import methods_in, survey_of
 from paxos_ray.durable.states.state_pickling import StateLoader
-from paxos_ray.machines.pickling.by_value import Catalogue, key_of, pack
-from paxos_ray.machines.pickling.exception_parts import members_of
-from paxos_ray.machines.pickling.fingerprint import fingerprint
-from paxos_ray.machines.pickling.structural_digest import differences, examine_class
+from paxos_ray.machines.user_code.applications import key_of
+from paxos_ray.machines.user_code.by_value import Catalogue, pack
+from paxos_ray.machines.user_code.bytecode import methods_in
+from paxos_ray.machines.user_code.checks.class_survey import survey_of
+from paxos_ray.machines.user_code.digests.fingerprint import fingerprint
+from paxos_ray.machines.user_code.digests.structural_digest import differences, examine_class
+from paxos_ray.machines.user_code.reductions.exception_parts import members_of
 
 PACKAGE = Path(paxos_ray.__file__).parent
 

@@ -14,7 +14,7 @@ from io import BytesIO
 import pytest
 
 from paxos_ray import step, testing, workflow
-from paxos_ray.machines.pickling.by_value import pack_for_hosts
+from paxos_ray.machines.user_code.by_value import pack_for_hosts
 
 MODULE = """
 import contextlib, dataclasses, functools, multiprocessing, pickle
@@ -78,7 +78,7 @@ class Work:
 PROCESS = """
 import sys
 from paxos_ray.durable.states.class_table import ClassTable
-from paxos_ray.durable.states.pickled_names import lend_names
+from paxos_ray.machines.user_code.pickled_names import lend_names
 
 table = ClassTable(sys.argv[1:], print)
 work = table.load(sys.stdin.buffer.read())()

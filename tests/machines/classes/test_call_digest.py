@@ -10,7 +10,7 @@ from paxos_ray.durable.workflows.replay.step_identity import digest_of
 from paxos_ray.machines.classes.call_digest import call_digest, equality_digest
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import is_same_call
-from paxos_ray.machines.pickling.stored_code import load_code, text_of
+from paxos_ray.machines.user_code.stored_code import load_code, text_of
 from tests.machines.classes.digest_table import EQUAL, FILE, PARIS, STEPS, portable_digest, table
 
 

@@ -14,7 +14,7 @@ from paxos_ray.machines.classes import checkpoints
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.classes.upgrade import successor_of
 from paxos_ray.machines.errors import ConstantChanged
-from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.user_code.by_value import pack
 from tests.machines.classes.constant_users import Begins, Careless, UsesOdd
 from tests.machines.conftest import ScriptedLog
 from tests.machines.programs import program

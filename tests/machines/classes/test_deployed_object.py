@@ -37,7 +37,7 @@ from paxos_ray.machines import (
 from paxos_ray.machines.classes import checkpoints
 from paxos_ray.machines.classes.checkpoints import ObjectState
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
-from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.user_code.by_value import pack
 from tests.machines.shop import Shop, Stray
 from tests.machines.users import (
     Careful,

@@ -11,7 +11,7 @@ import pytest
 from paxos_ray.machines import LEVEL, encode_raise
 from paxos_ray.machines.classes.deployed_class import fingerprints_of
 from paxos_ray.machines.errors import AlreadyDeployed
-from paxos_ray.machines.pickling import user_modules
+from paxos_ray.machines.user_code import user_modules
 from tests.machines.classes.upgrades import upgrade
 from tests.machines.programs import FIRST, SECOND
 from tests.machines.shop import Shop

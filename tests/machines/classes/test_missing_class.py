@@ -17,11 +17,11 @@ from paxos_ray.machines import (
     value_of,
 )
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.pickling import by_value
-from paxos_ray.machines.pickling.by_value import pack
-from paxos_ray.machines.pickling.fingerprint import fingerprint
-from paxos_ray.machines.pickling.stored_code import has_bare_bytecode
 from paxos_ray.machines.replica import replica
+from paxos_ray.machines.user_code import by_value
+from paxos_ray.machines.user_code.by_value import pack
+from paxos_ray.machines.user_code.digests.fingerprint import fingerprint
+from paxos_ray.machines.user_code.old_formats.bare_code import has_bare_bytecode
 from tests.machines.classes.upgrades import HOOKS, follow, move, of_another_python, upgrade, wake
 from tests.machines.programs import FIRST, SECOND, program
 from tests.machines.shop import Shop, deployment

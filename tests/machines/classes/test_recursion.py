@@ -15,7 +15,7 @@ from paxos_ray.machines.classes.recursion import (
     ran_out_of_stack,
     retry_on_recursion_error,
 )
-from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.user_code.by_value import pack
 from tests.machines.users import Descent, Plunge
 
 FEW, FRAMES = 7, 100

@@ -18,7 +18,7 @@ from paxos_ray.machines import (
 from paxos_ray.machines.classes import results
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.user_code.by_value import pack
 from paxos_ray.machines.values import sizes
 
 SESSION = Position(1, 1)

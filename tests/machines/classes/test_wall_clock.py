@@ -15,7 +15,7 @@ from paxos_ray.machines import (
     value_of,
 )
 from paxos_ray.machines.operations import encode_clock
-from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.user_code.by_value import pack
 from tests.citizen.object_process.pairs import Pair
 from tests.machines.classes.stamped_orders import Orders
 from tests.machines.conftest import ScriptedLog

@@ -6,7 +6,7 @@ from typing import Any
 
 from paxos_ray.machines import Replica, value_of
 from paxos_ray.machines.classes.upgrade import successor_of
-from paxos_ray.machines.pickling.stored_code import PYTHON
+from paxos_ray.machines.user_code.stored_code import PYTHON
 from tests.machines.shop import Shop
 
 

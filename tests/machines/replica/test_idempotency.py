@@ -25,12 +25,12 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import KEYED, encode_full, encode_runs, encode_stored, with_key
-from paxos_ray.machines.pickling.by_value import pack
-from paxos_ray.machines.pickling.result_size import CLASS_BYTES, result_size
 from paxos_ray.machines.replica import idempotency
 from paxos_ray.machines.replica.idempotency import KEY_BYTES
 from paxos_ray.machines.replica.retired_keys import RETIRED_PER_ENTRY
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY
+from paxos_ray.machines.user_code.by_value import pack
+from paxos_ray.machines.user_code.digests.structural_digest import CLASS_BYTES, result_size
 from tests.machines.actors.group import Store
 from tests.machines.conftest import ScriptedLog
 from tests.machines.replica.quotas import new_shop

@@ -32,9 +32,9 @@ from paxos_ray.machines import (
 )
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.classes.deployed_object import DeployedObject
-from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.replica import replica as replica_module
 from paxos_ray.machines.replica.kinds import KINDS
+from paxos_ray.machines.user_code.by_value import pack
 from paxos_ray.machines.values.digest import canonical, digest, run_steps
 from tests.machines.users import Inventory
 

@@ -40,7 +40,7 @@ def test_a_value_comes_back_as_it_went(value: Any) -> None:
 def test_positions_are_pickled_by_name_in_every_process() -> None:
     """Objects may hold them. A copy of their class would have another digest."""
     code = (
-        "from paxos_ray.machines.pickling.by_value import pack; "
+        "from paxos_ray.machines.user_code.by_value import pack; "
         "from paxos_ray.core.position import Position; print(len(pack(Position(1, 2))))"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True)

@@ -10,7 +10,7 @@ from dataclasses import replace
 from inspect import BoundArguments
 
 from paxos_ray.core.legislator import Legislator
-from paxos_ray.machines.pickling.annotations import cached_signature
+from paxos_ray.machines.user_code.annotations import cached_signature
 from tests.simulator.scenario import run_until
 from tests.simulator.scenario.scripted_world import (
     SCENARIO_SETTINGS,

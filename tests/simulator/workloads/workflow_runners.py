@@ -26,8 +26,8 @@ from paxos_ray.durable.runtime.state.storing import Instance
 from paxos_ray.durable.workflows import journal
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.pickling.exceptions import raised_here
 from paxos_ray.machines.standard.backlog import MAX_WAITING
+from paxos_ray.machines.user_code.exceptions import raised_here
 from tests.simulator.workloads.actor_collections import new_collections
 from tests.simulator.workloads.actor_ledger import GROUP, Run
 from tests.simulator.workloads.workflow_ledger import (

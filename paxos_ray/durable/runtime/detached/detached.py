@@ -56,8 +56,8 @@ from paxos_ray.durable.workflows.steps import Attempt, Step, StepOptions, Target
 from paxos_ray.machines.actors.schema.step_rows import AttemptView, Callee
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import InvalidArguments, NoContext, format_error
-from paxos_ray.machines.pickling.applications import turn_imports
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
+from paxos_ray.machines.user_code.applications import turn_imports
 from paxos_ray.retry import spawn, within
 from paxos_ray.system import real_time
 from paxos_ray.wire.errors import PaxosError

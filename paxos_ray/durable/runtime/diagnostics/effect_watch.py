@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.machines.classes.running_method import in_workflow
 from paxos_ray.machines.context import current_context
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.user_code.user_modules import is_user_module
 from paxos_ray.system.frames import profiling
 
 _WATCHED_RUNS: Final = 5  # per workflow and host

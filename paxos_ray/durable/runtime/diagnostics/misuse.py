@@ -11,12 +11,12 @@ from typing import Any, Final
 from paxos_ray.durable.code.ray_handles import OWN_HANDLE_ADVICE, is_ray_handle
 from paxos_ray.durable.data.protocol import encode_failure
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.durable.states.state_pickling import attributes_of
 from paxos_ray.handles.recipients import GENERATOR_ADVICE
 from paxos_ray.machines.classes.call_shapes import is_generator
 from paxos_ray.machines.errors import InvalidArguments, OperationFailed, format_error
-from paxos_ray.machines.pickling.annotations import cached_signature
 from paxos_ray.machines.replies import Reply
+from paxos_ray.machines.user_code.annotations import cached_signature
+from paxos_ray.machines.user_code.reductions.common import attributes_of
 
 _LAZY: Final = (
     *(GeneratorType, AsyncGeneratorType, CoroutineType),

@@ -26,8 +26,8 @@ from paxos_ray.durable.collections.owner import touched_items
 from paxos_ray.durable.transient import transient
 from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.durable.workflows.replay.step_identity import digest_of
-from paxos_ray.machines.pickling.database_rows import is_model
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.user_code.database_rows import is_model
+from paxos_ray.machines.user_code.user_modules import is_user_module
 from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED
 
 _ARRAY_PACKAGES: Final = "array", "numpy", "pandas"

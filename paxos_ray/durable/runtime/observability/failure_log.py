@@ -16,7 +16,7 @@ from typing import Final
 from paxos_ray.durable.host.turns.turn_results import Failure
 from paxos_ray.durable.runtime.observability.log_records import attributes_for
 from paxos_ray.machines.actors.schema.keys import decode_key
-from paxos_ray.machines.pickling.http_credentials import Redactor
+from paxos_ray.machines.user_code.reductions.http_credentials import Redactor
 from paxos_ray.machines.values.reprs import escaped, escaped_lines
 from paxos_ray.retry import Deadline
 

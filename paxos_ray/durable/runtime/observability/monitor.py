@@ -12,7 +12,7 @@ from paxos_ray.durable.activity import LISTED_TURNS, HostActivity, MethodStats, 
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.keys import decode_key
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.user_code.user_modules import is_user_module
 from paxos_ray.system.frames import frames_of
 
 if TYPE_CHECKING:  # a detached step's process imports this module but needs no host

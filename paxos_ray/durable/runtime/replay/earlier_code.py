@@ -19,7 +19,7 @@ from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.errors import InvalidClass, format_error
-from paxos_ray.machines.pickling.applications import turn_imports
+from paxos_ray.machines.user_code.applications import turn_imports
 from paxos_ray.system import real_time
 
 KEPT_VERSIONS: Final = 16

@@ -19,7 +19,7 @@ from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest, StoredItem
 from paxos_ray.machines.errors import format_error
-from paxos_ray.machines.pickling.changed_classes import Mismatch
+from paxos_ray.machines.user_code.changed_classes import Mismatch
 
 type _Waiting = tuple[
     str, Callable[[], object]

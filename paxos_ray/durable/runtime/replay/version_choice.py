@@ -36,7 +36,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RUNNING,
     RunVersion,
 )
-from paxos_ray.machines.pickling.applications import turn_imports
+from paxos_ray.machines.user_code.applications import turn_imports
 from paxos_ray.system import real_time
 from paxos_ray.wire.errors import PaxosError
 

@@ -45,7 +45,7 @@ from paxos_ray.machines.errors import (
     MigrationFailed,
     TurnCancelled,
 )
-from paxos_ray.machines.pickling.http_credentials import format_redacted
+from paxos_ray.machines.user_code.reductions.http_credentials import format_redacted
 from paxos_ray.system import real_time
 
 _MIGRATION_WARNING: Final = (

@@ -35,7 +35,7 @@ from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.machines.actors.schema.item_rows import EVERYTHING, ItemsPage, PageRequest, size_of
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import CannotSnapshot, TooLarge, TurnCancelled, format_error
-from paxos_ray.machines.pickling.applications import turn_imports
+from paxos_ray.machines.user_code.applications import turn_imports
 
 _CHANGES_PER_PAGE: Final = 1_000  # reading one item must not load everything a run added
 

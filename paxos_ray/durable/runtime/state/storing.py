@@ -20,11 +20,12 @@ from paxos_ray.durable.runtime.state import limits
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.item_pickling import ItemPickler
 from paxos_ray.durable.states.state_buffers import Buffers, chunk_changes, stored_state
-from paxos_ray.durable.states.state_pickling import attributes_of, without_extras
+from paxos_ray.durable.states.state_pickling import without_extras
 from paxos_ray.durable.states.state_splitting import Packed
 from paxos_ray.machines.errors import CannotSnapshot, QueryWrites, TooLarge, island_full
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
+from paxos_ray.machines.user_code.reductions.common import attributes_of
 
 CACHE_SHARE: Final = 4
 """A live query's copy, and the pending migrations, may use `cache_bytes` divided by this number."""

@@ -14,7 +14,6 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.code.import_guard import import_guard
-from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error, cause_of
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.runtime.diagnostics.misuse import (
     SAME_ANSWERS_NOTE,
@@ -42,6 +41,7 @@ from paxos_ray.machines.errors import (
     TooLarge,
     format_error,
 )
+from paxos_ray.machines.user_code.exceptions import TASK_MARK, as_task_error, cause_of
 
 _FUTILE: Final = "\nThere is no further attempt, because a retry of the child would run no step."
 

@@ -65,7 +65,7 @@ from paxos_ray.handles.methods import Method
 from paxos_ray.handles.step_grants import step_grants
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.context import current_context
-from paxos_ray.machines.pickling.changed_classes import receiver
+from paxos_ray.machines.user_code.changed_classes import receiver
 
 SIGNAL_WAIT_S: Final = 5.0
 """How long to wait for the program to exit after a signal kills a step's subprocess."""

@@ -18,7 +18,7 @@ from paxos_ray.durable.workflows.replay.step_identity import (
 )
 from paxos_ray.durable.workflows.steps import Step
 from paxos_ray.handles.sending import Call
-from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.user_code.annotations import signature_of
 
 log = logging.getLogger("paxos_ray")
 

@@ -7,7 +7,7 @@ import dataclasses
 from array import array
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.machines.pickling.array_contents import cells_of, is_instance
+from paxos_ray.machines.user_code.digests.array_contents import cells_of, is_instance
 
 _PACKED_KINDS: Final = "biufcSUmM"  # numpy's codes for numbers, strings and times
 

@@ -24,13 +24,13 @@ from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.durable.workflows.replay.contents import array_content, declared_fields
 from paxos_ray.durable.workflows.replay.step_identity import Seen, digest_of, parts_of
 from paxos_ray.machines.classes.call_digest import MAPPINGS
-from paxos_ray.machines.pickling.array_contents import (
+from paxos_ray.machines.user_code.digests.array_contents import (
     is_instance,
     is_table,
     table_content,
     tensor_content,
 )
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.machines.user_code.user_modules import is_user_module
 
 _VERSION: Final = Version.CONTENTS
 _ATOMS: Final = frozenset((str, bytes, bytearray, int, float, bool, type(None)))

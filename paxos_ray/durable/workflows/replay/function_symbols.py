@@ -9,7 +9,7 @@ from functools import lru_cache
 from types import CodeType
 from typing import Any, Final
 
-from paxos_ray.machines.pickling.bytecode import nested_code
+from paxos_ray.machines.user_code.bytecode import nested_code
 
 _CACHED: Final = 1024
 _LOADS: Final = frozenset(("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"))

@@ -36,7 +36,7 @@ from paxos_ray.handles.method_object import MethodObject
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.classes.call_digest import MAPPINGS
-from paxos_ray.machines.pickling.structural_digest import cell_content
+from paxos_ray.machines.user_code.digests.structural_digest import cell_content
 from paxos_ray.machines.values.checks import native
 
 _UNORDERED: Final = (*MAPPINGS, set, frozenset)

@@ -7,7 +7,7 @@ from paxos_ray.machines.actors.schema.run_rows import VersionUse
 from paxos_ray.machines.actors.schema.source_rows import root_of
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.actors.turns.sources import Sources
-from paxos_ray.machines.pickling.stored_code import has_bare_bytecode
+from paxos_ray.machines.user_code.old_formats.bare_code import has_bare_bytecode
 
 _PICKLES = "code", "companions", "related", "related to", "names", "arguments"
 

@@ -1,1 +1,0 @@
-"""Pickles and digests of user-defined values, exceptions and classes."""

@@ -1,0 +1,1 @@
+"""Digests of values and code. Most are stored, so their results must never change."""

@@ -1,0 +1,1 @@
+"""Analyzes the modules of an application that is deployed from source, without importing them."""

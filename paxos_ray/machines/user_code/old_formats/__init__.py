@@ -1,0 +1,1 @@
+"""Reads code that earlier releases stored without its source text."""

@@ -1,0 +1,1 @@
+"""Reductions for the kinds of values that pickle would reject or alter."""
