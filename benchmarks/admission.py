@@ -22,7 +22,6 @@ from benchmarks.report import Report
 from paxos_ray import Limit, step
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import LEVEL, Replica, encode_batch, encode_open, encode_raise, value_of
 from paxos_ray.machines.actors.calls import ChangeMethod, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.attribute_rows import GivenAttributes
 from paxos_ray.machines.actors.schema.keys import slot_of
@@ -30,7 +29,10 @@ from paxos_ray.machines.actors.schema.limit_rows import Bounds
 from paxos_ray.machines.actors.schema.rows import SlotCommit, plain_row
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, RUNNING, RunRow
 from paxos_ray.machines.actors.turns.hosts import StoredDeployment
-from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import Operation, encode_batch, encode_open, encode_raise
+from paxos_ray.machines.replica.replica import Replica
 
 STEPS = 3
 STEP_S = 0.2

@@ -23,9 +23,10 @@ from paxos_ray.citizen.recorder import RecordingLock
 from paxos_ray.citizen.snapshots.sender import SnapshotSender
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Operation, Replica, encode_batch, encode_open, value_of
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
-from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.operations import REGISTRY, Operation, encode_batch, encode_open
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.user_code.by_value import pack
 
 LARGE = 100 << 20

@@ -18,13 +18,15 @@ from typing import Any, NamedTuple, cast
 from rich.console import Console
 
 from benchmarks.report import Report
-from paxos_ray.machines import LEVEL, Replica, encode_batch, encode_open, encode_raise
 from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES, RunAttributes
 from paxos_ray.machines.actors.schema.rows import fields_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, FAILED, RunRecord, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
 from paxos_ray.machines.actors.turns.hosts import StoredDeployment
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import encode_batch, encode_open, encode_raise
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.storage.state_file import SqliteStateFile
 from paxos_ray.testing.local_log import LocalLog

@@ -11,7 +11,8 @@ from rich.console import Console
 from benchmarks.report import Report
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Replica, encode_batch, encode_open
+from paxos_ray.machines.operations import encode_batch, encode_open
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.user_code.by_value import pack
 
 LIFETIME_MS = 60_000

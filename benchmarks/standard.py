@@ -9,7 +9,9 @@ from typing import Any
 
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import OK, Replica, encode_batch, encode_open
+from paxos_ray.machines.operations import encode_batch, encode_open
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import OK
 
 FEW, MANY = 100, 100_000
 """The numbers of keys, items or waiters in the objects."""

@@ -11,7 +11,8 @@ from time import thread_time
 from typing import Any, cast
 
 from paxos_ray.core.log import ENTRY_HEFT, Entry, heft
-from paxos_ray.machines import Replica, encode_pass
+from paxos_ray.machines.operations import encode_pass
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.storage.state_file import SqliteStateFile
 

@@ -13,7 +13,7 @@ import paxos_ray
 from benchmarks.size.kinds import Kind
 from benchmarks.size.memory import Memory
 from paxos_ray.coordinator.relaying.members import find
-from paxos_ray.machines import encode_pass
+from paxos_ray.machines.operations import encode_pass
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import named
 from paxos_ray.wire.codec import unseal

@@ -17,10 +17,11 @@ from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.citizen.value_archiver import ValueArchiver
 from paxos_ray.core import Entry, Position
 from paxos_ray.core.log import NOTHING, heft
-from paxos_ray.machines import Malformed, Replica
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
+from paxos_ray.machines.errors import Malformed
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Batch, Pass, decode
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.retry import Backoff
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.pauses import Pacer

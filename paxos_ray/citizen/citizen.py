@@ -35,9 +35,8 @@ from paxos_ray.citizen.watchdog import watchdog
 from paxos_ray.core import Position, Pulse
 from paxos_ray.core import government as core
 from paxos_ray.core.messages import THROTTLED, Outcome, Receipt, Reply
-from paxos_ray.machines import encode_pass, encode_raise, encode_runs
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.machines.operations import encode_stored
+from paxos_ray.machines.operations import encode_pass, encode_raise, encode_runs, encode_stored
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.leader_reads import LeaderReads, ReplicaAccess
 from paxos_ray.serving.queries import ReplicaQueries

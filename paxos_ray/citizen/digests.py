@@ -7,10 +7,10 @@ from functools import cache, partial
 
 from paxos_ray.citizen.fork import start_in_fork
 from paxos_ray.citizen.state_file import OwnStateFile
-from paxos_ray.machines import Replica
 from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.replica.registry import DEPLOYED
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.values.digest import digest
 from paxos_ray.serving.pauses import with_pauses
 from paxos_ray.wire.reports import Digests

@@ -18,12 +18,12 @@ from paxos_ray.citizen.object_process.proxy import prepare_move, start_process
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Replica
 from paxos_ray.machines.classes.call_records import CallRecord
 from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.classes.services import ObjectServices
 from paxos_ray.machines.replica.meter import StateMeter
 from paxos_ray.machines.replica.registry import DEPLOYED
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.values.reprs import escaped_lines
 from paxos_ray.wire.reports import Digests
 

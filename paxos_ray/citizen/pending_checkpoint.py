@@ -19,8 +19,8 @@ from functools import partial
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Replica
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.stored.tables import Checkpoint
 from paxos_ray.serving.history import copy_history
 from paxos_ray.serving.pauses import Pacer

@@ -25,7 +25,7 @@ from paxos_ray.citizen.state import CitizenState
 from paxos_ray.core import Position
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Outcome
-from paxos_ray.machines import Replica
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.storage.applied import AppliedRecord
 from paxos_ray.storage.directory import claim_directory, write_ignore_file
 from paxos_ray.storage.disk import CheckpointWriter, Disk, NoRoom, Outdated

@@ -19,9 +19,9 @@ from paxos_ray.citizen.snapshots.rows import rows_address_in
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.core import Entry, Position
-from paxos_ray.machines import InvalidSnapshot
 from paxos_ray.machines.classes.missing_class import ReplayNeedsPython
 from paxos_ray.machines.classes.recorded_failures import FailuresByEntry
+from paxos_ray.machines.errors import InvalidSnapshot
 from paxos_ray.machines.values.reprs import escaped_lines
 from paxos_ray.storage.copy_totals import WrongTotals
 from paxos_ray.storage.state_copy import CopyPart

@@ -24,9 +24,9 @@ from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.value_service import ValueService
 from paxos_ray.core import Position
 from paxos_ray.core.log import NOTHING
-from paxos_ray.machines import Malformed
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.actors.turns.callers import ActorCallers, ReplyKey
+from paxos_ray.machines.errors import Malformed
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Batch, decode
 from paxos_ray.machines.stored.file import UnreadableState

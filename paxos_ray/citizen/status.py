@@ -14,7 +14,7 @@ from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.scrubber import Scrubber
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.watchdog import POLL_INTERVAL_S, Watchdog
-from paxos_ray.machines import LEVEL
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.digest import digest
 from paxos_ray.serving.leader_reads import LeaderReads

@@ -10,7 +10,7 @@ from functools import partial
 
 from paxos_ray.citizen.background import Background
 from paxos_ray.core import Entry
-from paxos_ray.machines import Malformed
+from paxos_ray.machines.errors import Malformed
 from paxos_ray.machines.operations import Batch, decode
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.archives.values import ArchivedValues, PieceSource

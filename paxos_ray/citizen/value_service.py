@@ -13,8 +13,8 @@ from typing import Any
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.value_store import LargeValues
 from paxos_ray.core.log import NOTHING
-from paxos_ray.machines import Replica
 from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.standard.map import Map
 from paxos_ray.storage.large_values import ValueFiles, folder_of
 from paxos_ray.wire.large_values import REFERENCES_MAP, Content, by_content

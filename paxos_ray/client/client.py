@@ -38,11 +38,11 @@ from paxos_ray.client.waiting_writes import target_of
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH
-from paxos_ray.machines import FIRST, Operation, encode_close
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import Malformed, step_erased
-from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.machines.level import FIRST, OLDEST_SERVED
+from paxos_ray.machines.operations import Operation, encode_close
 from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.standard.roles import Ends
 from paxos_ray.machines.values.sizes import MAX_NAME_LENGTH

@@ -4,9 +4,14 @@ from decimal import Decimal
 from itertools import chain
 from typing import Any
 
-from paxos_ray.machines import Operation
 from paxos_ray.machines.errors import TooLarge
-from paxos_ray.machines.operations import REGISTRY, kind_in_name, unqualified, without_key
+from paxos_ray.machines.operations import (
+    REGISTRY,
+    Operation,
+    kind_in_name,
+    unqualified,
+    without_key,
+)
 from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.standard.roles import Action
 from paxos_ray.machines.values.limits import MAX_BYTES

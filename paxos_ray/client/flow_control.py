@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from paxos_ray.client import blocking
-from paxos_ray.machines import Operation
+from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.sizes import memory_of
 from paxos_ray.procession.wakeup import Wakeup
 from paxos_ray.released_names import keep_names

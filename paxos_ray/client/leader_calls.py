@@ -23,8 +23,10 @@ from paxos_ray.client.session import (
 )
 from paxos_ray.core.patience import STRETCH_BYTES, Patience
 from paxos_ray.core.position import Position
-from paxos_ray.machines import GAP, Operation, OperationFailed, decode_replies
+from paxos_ray.machines.errors import OperationFailed
+from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replica.long_queries import may_be_long
+from paxos_ray.machines.replies import GAP, decode_replies
 from paxos_ray.retry import Backoff
 from paxos_ray.wire import calls
 from paxos_ray.wire.codec import seal

@@ -10,7 +10,9 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.session import BATCH
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
-from paxos_ray.machines import ERROR, Operation, Reply, UnknownObject
+from paxos_ray.machines.errors import UnknownObject
+from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.replies import ERROR, Reply
 from paxos_ray.retry import Backoff
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.messages import ReplicaRoster

@@ -37,8 +37,9 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.session import BATCH, deliver
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Operation, Reply, decode_replies
+from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replica.long_queries import may_be_long
+from paxos_ray.machines.replies import Reply, decode_replies
 from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire import calls
 from paxos_ray.wire.codec import seal, unseal

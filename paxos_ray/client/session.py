@@ -12,18 +12,10 @@ from typing import Any, Protocol
 from paxos_ray.client.encodable import PLACEHOLDER, encodable
 from paxos_ray.client.response import Response
 from paxos_ray.core.position import Position
-from paxos_ray.machines import (
-    ACKNOWLEDGED,
-    EXPIRED,
-    GAP,
-    OK,
-    Operation,
-    OperationFailed,
-    Reply,
-    encode_batch,
-    value_of,
-)
-from paxos_ray.machines.replies import ERROR, RAISED
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.errors import OperationFailed
+from paxos_ray.machines.operations import Operation, encode_batch
+from paxos_ray.machines.replies import ACKNOWLEDGED, ERROR, EXPIRED, GAP, OK, RAISED, Reply
 from paxos_ray.machines.user_code.changed_classes import receiver
 from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown
 

@@ -13,8 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from paxos_ray.client.response import Response
-from paxos_ray.machines import Operation
-from paxos_ray.machines.operations import REGISTRY, unqualified, without_key
+from paxos_ray.machines.operations import REGISTRY, Operation, unqualified, without_key
 from paxos_ray.system import real_time
 
 log = logging.getLogger("paxos_ray")

@@ -16,7 +16,7 @@ from paxos_ray.coordinator.relaying.members import Member, find
 from paxos_ray.coordinator.relaying.quorum import DeathChecks
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.position import Position
-from paxos_ray.machines import encode_open
+from paxos_ray.machines.operations import encode_open
 from paxos_ray.retry import spawn
 from paxos_ray.serving.applied_log import end_process
 from paxos_ray.transport.ray_calls import as_remote, create_named, find_named, normal_priority

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.core.government import Government
 from paxos_ray.local.server import Done, outcome_of, settle
-from paxos_ray.machines import Replica
 from paxos_ray.machines.errors import Malformed
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.procession.wakeup import Wakeup
 from paxos_ray.system import real_time
 from paxos_ray.wire import messages

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from paxos_ray.core.position import Position
 from paxos_ray.embedding.ownership import Ownership
 from paxos_ray.embedding.server import EmbeddedServer
-from paxos_ray.machines import encode_close
+from paxos_ray.machines.operations import encode_close
 from paxos_ray.storage.owner import OWNER
 from paxos_ray.system.files import sync_to_disk
 from paxos_ray.wire import calls

@@ -20,9 +20,8 @@ from paxos_ray.embedding.call_meter import CallMeter
 from paxos_ray.embedding.citizen_thread import CitizenThread
 from paxos_ray.embedding.opening import NODE
 from paxos_ray.local.server import settle
-from paxos_ray.machines import encode_raise
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
-from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.machines.operations import REGISTRY, encode_raise
 from paxos_ray.system import real_time
 from paxos_ray.wire import messages
 from paxos_ray.wire.errors import PaxosError

@@ -16,7 +16,8 @@ from paxos_ray.embedding.large_values import CitizenValueStores
 from paxos_ray.embedding.opening import NODE
 from paxos_ray.embedding.reports import Reporter
 from paxos_ray.local.server import Done, IslandServer, LocalCall, settle
-from paxos_ray.machines import LEVEL, encode_open, encode_raise
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import encode_open, encode_raise
 from paxos_ray.retry import Deadline
 from paxos_ray.wire import calls, messages
 from paxos_ray.wire.calls import Receiver

@@ -19,7 +19,7 @@ from paxos_ray.durable.runtime.step_processes import StepJob
 from paxos_ray.durable.workflows.journal import name_in
 from paxos_ray.embedding.opening import NODE
 from paxos_ray.local.processes import LocalProcesses, LocalStepProcess
-from paxos_ray.machines import encode_close
+from paxos_ray.machines.operations import encode_close
 from paxos_ray.retry import Deadline
 from paxos_ray.system import real_time
 from paxos_ray.wire.errors import InvalidArgument

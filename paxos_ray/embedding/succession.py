@@ -14,13 +14,6 @@ from typing import Any
 from paxos_ray.embedding.citizen_thread import CitizenThread
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.local.server import settle
-from paxos_ray.machines import (
-    Operation,
-    Replica,
-    encode_batch,
-    encode_close,
-    encode_open,
-)
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of
 from paxos_ray.machines.actors.schema.answers import HostSummary, Summary, hosts_in
 from paxos_ray.machines.actors.schema.keys import SLOTS
@@ -28,6 +21,8 @@ from paxos_ray.machines.actors.schema.rows import FAILED, AttemptRow, parser_of,
 from paxos_ray.machines.actors.schema.run_rows import NOTE, RunPage, RunRow
 from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptRecord
 from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.machines.operations import Operation, encode_batch, encode_close, encode_open
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.retry import Deadline
 from paxos_ray.wire import calls, messages
 from paxos_ray.wire.codec import seal, unseal

@@ -14,10 +14,10 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.embedding.command_calls import Request
 from paxos_ray.gateway.ray_channel import RayChannel
 from paxos_ray.gateway.upstream import Channel, Upstream
-from paxos_ray.machines import decode_replies
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES
 from paxos_ray.machines.actors.schema.answers import hosts_in
 from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.machines.replies import decode_replies
 from paxos_ray.retry import spawn, within
 from paxos_ray.transport.large_values import put_piece
 from paxos_ray.transport.link import RayLink

@@ -8,8 +8,9 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.steps import lenders
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
-from paxos_ray.machines import FIRST, Operation
 from paxos_ray.machines.context import current_context
+from paxos_ray.machines.level import FIRST
+from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.values.checks import Duration, native, text
 from paxos_ray.released_names import keep_names

@@ -10,14 +10,13 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step as current_step
 from paxos_ray.client.steps import lenders, lent_variables
-from paxos_ray.machines import Operation
 from paxos_ray.machines.actors.schema.holders import holder_in, with_holder
 from paxos_ray.machines.actors.schema.turn_keys import WAITS
 from paxos_ray.machines.classes.call_digest import Parameters, call_digest, describe_parameters
 from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.errors import InvalidArguments, format_error
 from paxos_ray.machines.level import FIRST, OLDEST_SERVED, Feature
-from paxos_ray.machines.operations import MAX_KEY_LENGTH, MAX_TTL_MS, with_key
+from paxos_ray.machines.operations import MAX_KEY_LENGTH, MAX_TTL_MS, Operation, with_key
 from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.standard.roles import Action
 from paxos_ray.machines.values.checks import Duration, milliseconds, text

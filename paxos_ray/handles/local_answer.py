@@ -12,7 +12,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.core.position import Position
 from paxos_ray.handles.follower import CopyFollower, LocalView
 from paxos_ray.handles.log_stream import Stream
-from paxos_ray.machines import LogEntry
+from paxos_ray.machines.replica.log_entries import LogEntry
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline

@@ -8,7 +8,7 @@ from paxos_ray.client.interfaces import Link
 from paxos_ray.client.live_iterator import OWN, LiveIterator, Own
 from paxos_ray.client.streams.log_reader import LogReader
 from paxos_ray.core.position import Position
-from paxos_ray.machines import LogEntry, read_entry
+from paxos_ray.machines.replica.log_entries import LogEntry, read_entry
 from paxos_ray.machines.values.checks import Duration, integer
 from paxos_ray.procession import Absent
 from paxos_ray.released_names import keep_names

@@ -14,8 +14,8 @@ from paxos_ray.handles.standard import (
     StandardObject,
 )
 from paxos_ray.handles.typed import Convert
-from paxos_ray.machines import Context
 from paxos_ray.machines.classes.running_method import in_replicated_method
+from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments, TooLarge
 from paxos_ray.machines.standard.map import Map as Machine
 from paxos_ray.machines.values.checks import Duration

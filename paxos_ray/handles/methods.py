@@ -39,11 +39,10 @@ from paxos_ray.handles.idempotency import (
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.sending import Message, Send, send_from_replicated, sending_context
 from paxos_ray.handles.step_grants import is_followed, note_call
-from paxos_ray.machines import Operation
 from paxos_ray.machines.actors.schema.turn_keys import DELETES, IS_OVERWRITE
 from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.level import OLDEST_SERVED, Feature
-from paxos_ray.machines.operations import REGISTRY, unqualified
+from paxos_ray.machines.operations import REGISTRY, Operation, unqualified
 from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.user_code.digests.structural_digest import result_size
 from paxos_ray.machines.values.checks import Duration, milliseconds, seconds

@@ -21,8 +21,9 @@ from paxos_ray.handles.standard import (
     StandardObject,
 )
 from paxos_ray.handles.typed import Convert, DecodedResponse, UnreadableValue, convert_values
-from paxos_ray.machines import Context, Operation
+from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments, TooLarge
+from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.standard.queue import KEPT_FROM
 from paxos_ray.machines.standard.queue_items import TAKEN
 from paxos_ray.wire.errors import InvalidArgument

@@ -36,10 +36,11 @@ from paxos_ray.handles.outdated_values import Comparison, check_comparable, is_c
 from paxos_ray.handles.sending import Message
 from paxos_ray.handles.typed import Convert, DecodedResponse, convert_values, has_values, is_value
 from paxos_ray.handles.watch import Watchable
-from paxos_ray.machines import Context, Operation, Standard
 from paxos_ray.machines.classes.running_method import in_replicated_method, in_workflow
+from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.operations import qualified
+from paxos_ray.machines.operations import Operation, qualified
+from paxos_ray.machines.standard.base import Standard
 from paxos_ray.machines.standard.method_spec import MethodSpec
 from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.values.checks import Duration

@@ -8,14 +8,14 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 
 from paxos_ray.core import Entry, Position
-from paxos_ray.machines import Replica, encode_replies
 from paxos_ray.machines.classes.recorded_failures import (
     FailedCalls,
     FailuresByEntry,
     replay_difference,
 )
 from paxos_ray.machines.replica.event_buffer import AVAILABLE
-from paxos_ray.machines.replica.replica import Applied
+from paxos_ray.machines.replica.replica import Applied, Replica
+from paxos_ray.machines.replies import encode_replies
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.log_tail import LogTail
 from paxos_ray.wire.codec import reply_version, seal, unseal

@@ -17,10 +17,12 @@ from typing import Any, NamedTuple
 
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
-from paxos_ray.machines import FIRST, Operation, Replica, Reply
 from paxos_ray.machines.classes.results import without_digests
+from paxos_ray.machines.level import FIRST
+from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replica.long_answers import LongAnswer, answer_query, limit_size
-from paxos_ray.machines.replies import encode_replies, write_replies
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import Reply, encode_replies, write_replies
 from paxos_ray.machines.values.sizes import heft_of
 from paxos_ray.serving.pauses import with_pauses
 from paxos_ray.wire import messages

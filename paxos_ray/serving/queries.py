@@ -5,8 +5,8 @@ from collections.abc import Callable
 
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Reply
 from paxos_ray.machines.replica.long_answers import LongAnswer
+from paxos_ray.machines.replies import Reply
 from paxos_ray.serving.leader_reads import ReplicaAccess, answer_queries, encode_answers
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.fields import from_fields

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from paxos_ray.core.government import Citizen, Government
 from paxos_ray.core.log import ENTRY_HEFT, heft
 from paxos_ray.core.position import Position
-from paxos_ray.machines import FIRST
+from paxos_ray.machines.level import FIRST
 from paxos_ray.machines.replica.event_buffer import Keys, Prefix
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import NotAdmitted
@@ -81,7 +81,7 @@ class ClientAnswer(NamedTuple):
 
     Attributes:
         position: The log position that the response reflects.
-        replies: The encoded replies. See `machines.encode_replies`.
+        replies: The encoded replies. See `machines.replies`.
         level: The island's feature level at that position.
     """
 

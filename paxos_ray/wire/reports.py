@@ -11,9 +11,9 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Register
 from paxos_ray.core.position import Position
 from paxos_ray.core.renamed import formerly_promise
-from paxos_ray.machines import FIRST
 from paxos_ray.machines.actors.schema.answers import Summary, group_summary
 from paxos_ray.machines.classes.recorded_failures import FailuresByEntry
+from paxos_ray.machines.level import FIRST
 from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.events import Rows

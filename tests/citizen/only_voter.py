@@ -6,8 +6,7 @@ from contextlib import contextmanager
 from types import SimpleNamespace
 
 from paxos_ray.citizen.endpoints import CitizenEndpoints
-from paxos_ray.machines import encode_batch, encode_open
-from paxos_ray.machines.operations import with_key
+from paxos_ray.machines.operations import encode_batch, encode_open, with_key
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import WRITE, RelayedCall
 from paxos_ray.wire.reports import Identity

@@ -16,7 +16,7 @@ from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.core import government
 from paxos_ray.core.messages import Behind, Received
-from paxos_ray.machines import encode_open
+from paxos_ray.machines.operations import encode_open
 from paxos_ray.storage.kept_log import BATCH_BYTES, KeptLog
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.messages import EMBARK, WRITE, RelayedCall

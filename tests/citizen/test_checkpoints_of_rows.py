@@ -8,7 +8,7 @@ import pytest
 
 from paxos_ray import StorageError
 from paxos_ray.citizen import pending_checkpoint, state_file
-from paxos_ray.machines import Replica
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.storage.database import connect
 from paxos_ray.storage.disk import Disk
 from paxos_ray.storage.pairing import WRONG_TOTALS

@@ -20,15 +20,11 @@ from paxos_ray.citizen.snapshots.sender import FETCH_TIMEOUT_S, MAX_REQUESTS
 from paxos_ray.core import Entry, Legislator, Position, government
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING
 from paxos_ray.core.messages import Denied, Received, Request
-from paxos_ray.machines import (
-    LogEntry,
-    Replica,
-    decode_replies,
-    encode_batch,
-    encode_open,
-    read_entry,
-)
+from paxos_ray.machines.operations import encode_batch, encode_open
 from paxos_ray.machines.replica.event_buffer import FoundEvents
+from paxos_ray.machines.replica.log_entries import LogEntry, read_entry
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import decode_replies
 from paxos_ray.machines.values.digest import digest
 from paxos_ray.serving import applied_log
 from paxos_ray.wire.codec import MARK, VERSION, seal, unseal

@@ -13,8 +13,8 @@ from paxos_ray.citizen.fork import start_in_fork
 from paxos_ray.citizen.maintenance import Maintenance
 from paxos_ray.core import Position
 from paxos_ray.core.log import NOTHING
-from paxos_ray.machines import Replica
 from paxos_ray.machines.errors import CannotSnapshot
+from paxos_ray.machines.replica.replica import Replica
 from tests.citizen.forks import children_of, no_thread
 
 LIMIT_S = 60.0

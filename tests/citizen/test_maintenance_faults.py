@@ -15,9 +15,10 @@ import pytest
 import paxos_ray
 from paxos_ray.citizen.fork import start_in_fork
 from paxos_ray.citizen.maintenance import Maintenance
-from paxos_ray.machines import ERROR, RAISED, RESULT, Replica
 from paxos_ray.machines.classes import checkpoints, undo
 from paxos_ray.machines.errors import CannotSnapshot
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import ERROR, RAISED, RESULT
 from paxos_ray.machines.user_code.by_value import pack
 from tests.citizen.object_process.pairs import Pair
 from tests.machines.conftest import ScriptedLog

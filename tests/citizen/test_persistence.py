@@ -13,8 +13,9 @@ from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.core.log import ENTRY_HEFT, Entry, heft
-from paxos_ray.machines import Replica, encode_open
 from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.machines.operations import encode_open
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.storage.disk import PIECE_BYTES
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import WRITE, RelayedCall

@@ -22,8 +22,7 @@ from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
 from paxos_ray.citizen.snapshots.erasures import await_erasures
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.island.restart import start_error
-from paxos_ray.machines import encode_batch, encode_open
-from paxos_ray.machines.operations import Operation, with_key
+from paxos_ray.machines.operations import Operation, encode_batch, encode_open, with_key
 from paxos_ray.machines.stored.tables import Checkpoint, StoredTables
 from paxos_ray.storage.disk import Outdated
 from paxos_ray.storage.file import size_on_disk

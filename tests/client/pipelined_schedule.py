@@ -13,7 +13,9 @@ from paxos_ray import Position, TimedOut
 from paxos_ray.client.leader_calls import OPEN, WRITE, LeaderCalls
 from paxos_ray.client.response import Response
 from paxos_ray.core.log import Entry
-from paxos_ray.machines import Replica, encode_open, encode_replies
+from paxos_ray.machines.operations import encode_open
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import encode_replies
 from paxos_ray.wire.messages import ClientAnswer
 
 STEPS = 300

@@ -20,9 +20,10 @@ from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
 from paxos_ray.client.leader_calls import CALL_TIMEOUT_S, LeaderCalls
 from paxos_ray.client.response import Response
 from paxos_ray.core import Position
-from paxos_ray.machines import GAP, OK, Batch, Reply, decode, encode_replies
 from paxos_ray.machines.errors import Malformed, OperationFailed
 from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.machines.operations import Batch, decode
+from paxos_ray.machines.replies import GAP, OK, Reply, encode_replies
 from paxos_ray.transport.link import RayLink
 from paxos_ray.wire.codec import MARK, VERSION, seal, unseal
 from paxos_ray.wire.errors import (

@@ -9,7 +9,7 @@ from paxos_ray import Position
 from paxos_ray.client.leader_calls import LeaderCalls
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import BATCH_BYTES, ClientSession
-from paxos_ray.machines import OK, Reply, encode_replies
+from paxos_ray.machines.replies import OK, Reply, encode_replies
 from paxos_ray.wire.messages import ClientAnswer
 from tests.client.pipelined_schedule import INCREMENT, VALUE
 

@@ -18,18 +18,8 @@ from paxos_ray.client.session import (
     ClientSession,
     deliver_all,
 )
-from paxos_ray.machines import (
-    ACKNOWLEDGED,
-    ERROR,
-    EXPIRED,
-    GAP,
-    OK,
-    RAISED,
-    RESULT,
-    Batch,
-    Reply,
-    decode,
-)
+from paxos_ray.machines.operations import Batch, decode
+from paxos_ray.machines.replies import ACKNOWLEDGED, ERROR, EXPIRED, GAP, OK, RAISED, RESULT, Reply
 from paxos_ray.machines.user_code.by_value import pack
 from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
 

@@ -8,7 +8,7 @@ from ray.exceptions import RayActorError
 from paxos_ray.coordinator.deputy import Deputy
 from paxos_ray.coordinator.relay import Relay
 from paxos_ray.coordinator.relaying.router import Router
-from paxos_ray.machines import encode_pass
+from paxos_ray.machines.operations import encode_pass
 from paxos_ray.wire.settings import Settings, TargetSize
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]

@@ -10,8 +10,9 @@ from paxos_ray import Change, Government, LogEntry, Promise
 from paxos_ray.core import Citizen, Entry, Outcome, Position
 from paxos_ray.core.log import Log
 from paxos_ray.core.promise import Promise as Released
-from paxos_ray.machines import Applied, Event, read_entry
-from paxos_ray.machines.context import Context, Reading
+from paxos_ray.machines.context import Context, Event, Reading
+from paxos_ray.machines.replica.log_entries import read_entry
+from paxos_ray.machines.replica.replica import Applied
 
 AT = Position(3, 4)
 

@@ -10,6 +10,7 @@ import pytest
 import paxos_ray
 from paxos_ray import ActorContext, Context, NoContext, RunContext, StepContext, context
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import encode_raise
 from paxos_ray.testing import LocalIsland
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop
@@ -74,7 +75,7 @@ def test_a_context_says_how_to_sleep(island: LocalIsland) -> None:
 
 def test_below_its_level_a_kind_fails_as_on_older_citizens() -> None:
     shop = Shop(ScriptedLog())
-    shop.log.append(paxos_ray.machines.encode_raise(Feature.CONTEXT_KINDS - 1, ()))
+    shop.log.append(encode_raise(Feature.CONTEXT_KINDS - 1, ()))
     shop.deploy(Replicated)
     with pytest.raises(TypeError, match="takes 0 positional arguments but 1 was given"):
         shop.call("change")

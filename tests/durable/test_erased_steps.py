@@ -13,7 +13,8 @@ import pytest
 
 from paxos_ray import ActorErased, Limit, TimedOut, context, step, workflow
 from paxos_ray.durable import actors
-from paxos_ray.machines import LEVEL, Replica
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.values.paged_snapshot import snapshot_level
 from tests.durable.customers import Customer, marker, places_in
 from tests.support.soon import SOON_S, until

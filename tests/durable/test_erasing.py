@@ -13,8 +13,8 @@ import paxos_ray
 from paxos_ray import ActorErased, Limit, context, step, workflow
 from paxos_ray.durable import actors
 from paxos_ray.durable.calling import caller
-from paxos_ray.machines import LEVEL
 from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.values.paged_snapshot import snapshot_level
 from tests.durable.customers import DAY, LONG_KEY, PLACES, Customer, fill, marker, places_in
 from tests.support.soon import SOON_S, until

@@ -10,9 +10,9 @@ import pytest
 import paxos_ray
 from paxos_ray import Actors, context, query
 from paxos_ray.durable import context as context_module
-from paxos_ray.machines import Replica
 from paxos_ray.machines.classes import checkpoints
 from paxos_ray.machines.replica import message_router
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.testing import LocalIsland
 from tests.durable import outside
 

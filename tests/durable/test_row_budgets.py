@@ -3,7 +3,7 @@ Raising a budget takes a reason in the commit."""
 
 import paxos_ray
 from paxos_ray import testing
-from paxos_ray.machines import Replica
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.stored import rows
 from paxos_ray.machines.stored.tables import StoredTables
 from tests.simulator.world.state_file import SimulatedStateFile

@@ -15,7 +15,7 @@ import paxos_ray
 from paxos_ray import StorageError
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.embedding.running import live_islands
-from paxos_ray.machines import Replica
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.storage.file import CitizenFile
 from paxos_ray.storage.state_file import SqliteStateFile
 from tests.support.soon import SOON_S, until, waiting_watches

@@ -3,7 +3,7 @@
 import pytest
 
 import paxos_ray
-from paxos_ray.machines import LEVEL
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.requests import KeepLevel
 

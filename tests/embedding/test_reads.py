@@ -9,7 +9,7 @@ from paxos_ray.durable.calling import caller, run_waiting
 from paxos_ray.embedding.running import live_islands
 from paxos_ray.embedding.succession import write
 from paxos_ray.local.server import settle
-from paxos_ray.machines import encode_open
+from paxos_ray.machines.operations import encode_open
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.messages import READ
 from tests.support.soon import SOON_S, attempts

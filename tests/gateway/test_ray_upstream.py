@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from paxos_ray import NoQuorum
 from paxos_ray.gateway import ray_upstream
 from paxos_ray.gateway.ray_channel import RelayCalls
-from paxos_ray.machines import LEVEL
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.wire.signing import NO_SECRET
 from tests.support.soon import until_async
 

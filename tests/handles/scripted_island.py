@@ -11,7 +11,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.session import ClientSession
 from paxos_ray.core.position import Position
 from paxos_ray.handles.locks import Lock
-from paxos_ray.machines import LEVEL
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.transport import object_refs
 
 

@@ -20,7 +20,7 @@ from paxos_ray.handles.leader_watch import Leader, _leader_after
 from paxos_ray.handles.queue import Queue
 from paxos_ray.handles.steps import answer_to, next_change, send, wait
 from paxos_ray.handles.watch import Watchable
-from paxos_ray.machines import InvalidArguments, QueueFull
+from paxos_ray.machines.errors import InvalidArguments, QueueFull
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import EventsGone, IslandShutDown, NoQuorum
 from tests.handles.scripted_island import Island, lock

@@ -9,8 +9,9 @@ from paxos_ray.client.waiting_writes import target_of
 from paxos_ray.durable.calling.erased_writes import without_data
 from paxos_ray.handles.grants import Grant
 from paxos_ray.handles.standard import ChangeMethod, StandardObject
-from paxos_ray.machines import KINDS, Standard
+from paxos_ray.machines.replica.kinds import KINDS
 from paxos_ray.machines.standard import roles
+from paxos_ray.machines.standard.base import Standard
 from paxos_ray.machines.standard.method_spec import change, compares
 from paxos_ray.machines.values.argument_kinds import NATURAL
 from tests.handles.example_object import Whiteboard, WhiteboardMachine

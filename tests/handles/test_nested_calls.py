@@ -9,8 +9,10 @@ import pytest
 
 import paxos_ray
 from paxos_ray import NestedCall, testing
-from paxos_ray.machines import LEVEL, Replica, encode_raise
 from paxos_ray.machines.classes.running_method import running
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import encode_raise
+from paxos_ray.machines.replica.replica import Replica
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop
 

@@ -13,7 +13,7 @@ from paxos_ray.handles.idempotency import (
 )
 from paxos_ray.handles.outdated_values import is_comparison
 from paxos_ray.handles.step_grants import is_followed
-from paxos_ray.machines import KINDS
+from paxos_ray.machines.replica.kinds import KINDS
 
 RELEASED_TRAITS = """
 barrier.arrive            session held followed

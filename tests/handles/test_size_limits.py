@@ -10,7 +10,7 @@ import paxos_ray
 from paxos_ray import TooLarge, UnknownObject, context, step, workflow
 from paxos_ray.client import client as client_module
 from paxos_ray.client import encodable
-from paxos_ray.machines import Replica
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.values import limits, sizes
 from tests.support.soon import SOON_S
 

@@ -15,7 +15,8 @@ from paxos_ray.client.response import Response
 from paxos_ray.handles.counter import Counter
 from paxos_ray.handles.objects import Handle
 from paxos_ray.handles.standard import MachineMethod, StandardObject
-from paxos_ray.machines import LEVEL, STANDARD
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.replica.kinds import STANDARD
 from paxos_ray.transport import object_refs
 
 SOON_S = 30.0

@@ -13,7 +13,8 @@ from paxos_ray import CannotRecord, InvalidArgument, islands, launch
 from paxos_ray.citizen.clock import TimeoutClock
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.core import Entry
-from paxos_ray.machines import Replica, encode_open
+from paxos_ray.machines.operations import encode_open
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.simulation import RecordExists, RecordFile, records, replay
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.messages import WRITE, RelayedCall

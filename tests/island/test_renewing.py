@@ -12,7 +12,7 @@ from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _in
 from paxos_ray import FewCitizens, NotEnoughCitizens, Superseded, __version__, launch
 from paxos_ray.client.streams import event_reader
 from paxos_ray.island.level_keeping import keep_current_level
-from paxos_ray.machines import FIRST, LEVEL
+from paxos_ray.machines.level import FIRST, LEVEL
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.ray_internals import (
     KeptLevel,

@@ -30,7 +30,8 @@ from paxos_ray.citizen.endpoints import CONCURRENCY_GROUPS, CitizenEndpoints
 from paxos_ray.client.interfaces import NoAnswer
 from paxos_ray.coordinator.relaying import members
 from paxos_ray.core.position import Position
-from paxos_ray.machines import LEVEL, encode_raise, encode_runs
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import encode_raise, encode_runs
 from paxos_ray.storage.backups.backup_file import save
 from paxos_ray.storage.file import CitizenFile
 from paxos_ray.transport.killed_actors import await_exit

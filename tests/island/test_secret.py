@@ -25,7 +25,7 @@ from paxos_ray import (
 from paxos_ray.citizen.actor import CitizenActor
 from paxos_ray.coordinator.coordinator import Coordinator, CoordinatorActor
 from paxos_ray.coordinator.deputy import Deputy, DeputyActor
-from paxos_ray.machines import encode_open
+from paxos_ray.machines.operations import encode_open
 from paxos_ray.transport.ray_calls import names
 from paxos_ray.transport.rpc import UNGUARDED, pack
 from paxos_ray.transport.starter import StarterActor

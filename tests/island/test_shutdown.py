@@ -15,7 +15,7 @@ from paxos_ray import StorageError, TimedOut, retry
 from paxos_ray.client.interfaces import NoAnswer
 from paxos_ray.island import shutdown as ending
 from paxos_ray.island.shutdown import kill_actors
-from paxos_ray.machines import LEVEL
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import names
 from paxos_ray.transport.rpc import pack_answer

@@ -14,7 +14,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import Island, launch
-from paxos_ray.machines import STANDARD
+from paxos_ray.machines.replica.kinds import STANDARD
 from tests.machines.users import Inventory
 
 pytestmark = pytest.mark.usefixtures("cluster")

@@ -24,8 +24,8 @@ from paxos_ray import (
 )
 from paxos_ray.citizen.snapshots.chunks import PieceReader
 from paxos_ray.coordinator.membership import stored_files
-from paxos_ray.machines import Replica
 from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.storage.database import connect
 from paxos_ray.storage.file import CitizenFile
 from tests.island.stored_files import files, is_free

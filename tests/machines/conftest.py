@@ -7,7 +7,9 @@ import pytest
 
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Applied, Operation, Replica, Reply, encode_batch, encode_open
+from paxos_ray.machines.operations import Operation, encode_batch, encode_open
+from paxos_ray.machines.replica.replica import Applied, Replica
+from paxos_ray.machines.replies import Reply
 
 
 class ScriptedLog:

@@ -3,8 +3,10 @@
 import pickle
 from typing import Any
 
-from paxos_ray.machines import Replica, Reply, value_of
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import Reply
 from paxos_ray.machines.user_code.by_value import pack
 
 

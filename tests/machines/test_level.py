@@ -12,19 +12,11 @@ import pytest
 from paxos_ray.core.government import Citizen, Government
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import (
-    FIRST,
-    LEVEL,
-    OK,
-    Replica,
-    Reply,
-    encode_batch,
-    encode_close,
-    encode_open,
-    encode_raise,
-)
 from paxos_ray.machines.errors import InvalidSnapshot
-from paxos_ray.machines.level import OLDEST_SERVED, Feature
+from paxos_ray.machines.level import FIRST, LEVEL, OLDEST_SERVED, Feature
+from paxos_ray.machines.operations import encode_batch, encode_close, encode_open, encode_raise
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import OK, Reply
 from paxos_ray.machines.values.digest import run_steps
 from tests.released.evaluation import evaluate
 from tests.released.installed import SERVED, unpacked

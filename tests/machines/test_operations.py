@@ -9,20 +9,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines import (
-    ERROR,
-    EXPIRED,
-    OK,
-    Batch,
-    Malformed,
-    Open,
-    Reply,
-    decode,
-    decode_replies,
-    encode_batch,
-    encode_open,
-    encode_replies,
-)
+from paxos_ray.machines.errors import Malformed
+from paxos_ray.machines.operations import Batch, Open, decode, encode_batch, encode_open
+from paxos_ray.machines.replies import ERROR, EXPIRED, OK, Reply, decode_replies, encode_replies
 from paxos_ray.machines.values import plain_pickle
 
 SESSION = Position(3, 4)

@@ -5,10 +5,11 @@ from annotationlib import Format
 from functools import cache
 from typing import NamedTuple, get_type_hints
 
-from paxos_ray import handles, machines
+from paxos_ray import handles
 from paxos_ray.handles.counter import Counter, CounterMethod, Value
 from paxos_ray.handles.holding import Holding
 from paxos_ray.handles.standard import MachineMethod
+from paxos_ray.machines.replica.kinds import STANDARD
 from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.roles import Action
 from paxos_ray.machines.values.argument_kinds import FLAG, INTEGER
@@ -68,12 +69,12 @@ _WRITTEN_ARGUMENTS = {
 
 
 def handle_classes():
-    """Return the handle class of the counter and of each of `machines.STANDARD`."""
+    """Return the handle class of the counter and of each of `STANDARD`."""
     exported = [getattr(handles, name) for name in handles.__all__]
     by_machine = {each.machine: each for each in exported if hasattr(each, "machine")}
-    missing = [machine.kind for machine in machines.STANDARD if machine not in by_machine]
+    missing = [machine.kind for machine in STANDARD if machine not in by_machine]
     assert not missing, f"paxos_ray.handles must export the handle classes of {missing}"
-    return [Counter, *(by_machine[machine] for machine in machines.STANDARD)]
+    return [Counter, *(by_machine[machine] for machine in STANDARD)]
 
 
 def kind_of(handle_class):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos_ray.machines import KINDS
+from paxos_ray.machines.replica.kinds import KINDS
 from tests.handles.example_object import Whiteboard, WhiteboardMachine
 from tests.modes import scripts
 from tests.modes.batches import run_batch

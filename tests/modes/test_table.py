@@ -6,8 +6,9 @@ from collections import defaultdict
 
 import pytest
 
-from paxos_ray import handles, machines
+from paxos_ray import handles
 from paxos_ray.handles.standard import ChangeMethod, StandardObject
+from paxos_ray.machines.replica.kinds import STANDARD
 from tests.modes import scripts
 from tests.modes.declarations import handle_classes, kind_of, methods_of
 from tests.modes.events import DELAYS
@@ -47,7 +48,7 @@ def test_every_event_happens_in_each_place_and_style():
 
 
 def test_every_object_has_cells():
-    kinds = {"counter", "actor", "workflow", *(machine.kind for machine in machines.STANDARD)}
+    kinds = {"counter", "actor", "workflow", *(machine.kind for machine in STANDARD)}
     assert {cell.usage.subject for cell in table()} == kinds
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pickle
 
-from paxos_ray.machines import LEVEL
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.values.paged_snapshot import snapshot_level
 
 

@@ -20,7 +20,7 @@ import paxos_ray
 from paxos_ray.citizen.snapshots.chunks import PieceReader
 from paxos_ray.core import Entry
 from paxos_ray.island.shutdown import kill_actors, save_all
-from paxos_ray.machines import Replica
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.retry import Deadline
 from paxos_ray.storage import state_copy, state_file

@@ -17,15 +17,6 @@ import paxos_ray
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.durable.source.pieces import SourceFiles
-from paxos_ray.machines import (
-    LEVEL,
-    STANDARD,
-    Replica,
-    encode_close,
-    encode_pass,
-    encode_raise,
-    value_of,
-)
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
 from paxos_ray.machines.actors.schema.cron_rows import pack_times
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, alias_of
@@ -45,9 +36,20 @@ from paxos_ray.machines.actors.schema.run_rows import (
 )
 from paxos_ray.machines.actors.schema.step_rows import ASK, CLAIMED, MISSING, STOP, StepOrder
 from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deployment
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.upgrade import Successor
-from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import REGISTRY, encode_clock, encode_full, with_key
+from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.operations import (
+    REGISTRY,
+    encode_clock,
+    encode_close,
+    encode_full,
+    encode_pass,
+    encode_raise,
+    with_key,
+)
+from paxos_ray.machines.replica.kinds import STANDARD
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.user_code.by_value import pack
 from tests.durable.source.stores import SourceStore
 from tests.machines.actors.group import KEY, NAME, SLOT, WALL_MS, Store

@@ -12,7 +12,6 @@ import random
 import subprocess
 import sys
 
-from paxos_ray.machines import Reply, value_of
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.runs.values import key_of_value
 from paxos_ray.machines.actors.schema import rows
@@ -51,9 +50,11 @@ from paxos_ray.machines.actors.schema.step_rows import (
     SAVE,
     STOP,
 )
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.errors import MachineError
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, encode_clock, with_key
+from paxos_ray.machines.replies import Reply
 from tests.machines.actors.group import WALL_MS
 from tests.machines.actors.methods.played import CODE, Group, Run, handled_by
 from tests.machines.conftest import ScriptedLog

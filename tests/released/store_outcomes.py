@@ -11,7 +11,7 @@ from pathlib import Path
 import paxos_ray
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Replica
+from paxos_ray.machines.replica.replica import Replica
 
 FILE_NAME = "store-logs.pickle.xz"
 

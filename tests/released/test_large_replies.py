@@ -7,8 +7,8 @@ from pathlib import Path
 from paxos_ray import testing
 from paxos_ray.durable.calling.large_values import content_of
 from paxos_ray.handles.large_map import referenced_values
-from paxos_ray.machines import Replica
 from paxos_ray.machines.classes.call_digest import large_call_digest
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.standard.map import Map
 from paxos_ray.wire.large_values import REFERENCES_MAP, by_content
 from tests.support.soon import until

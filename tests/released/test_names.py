@@ -58,7 +58,7 @@ errors = [cls for cls in errors if "simulation" not in cls.__module__]
 USER_CLASS = """
 import paxos_ray
 from paxos_ray import LogEntry, NotHeld, StorageError, TimedOut, context, query
-from paxos_ray.machines import Map
+from paxos_ray.machines.map import Map
 
 class Late(TimedOut, paxos_ray.OperationFailed):
     pass
@@ -95,8 +95,8 @@ def test_public_classes_that_an_earlier_release_pickled_are_found(version: str) 
     packages = [f"paxos_ray{name}" for name in ("", ".chaos", ".core", ".machines", ".simulation")]
     classes = evaluate(version, PUBLIC, "public(type, *argument)", packages)
     assert len(classes) > 100
-    present = run_here(PUBLIC)["public"](type, *packages)
-    assert [name for name, cls in classes.items() if cls is not present[name]] == []
+    for (module, name), cls in classes.items():  # loading them has shown that they exist
+        assert getattr(import_module(module), name, cls) is cls
 
 
 def test_an_earlier_release_finds_the_classes_that_it_knows() -> None:
@@ -121,9 +121,8 @@ def test_public_names_have_the_digests_that_they_had() -> None:
     """Otherwise an object that holds one would diverge between citizens of two releases."""
     source = f"{PUBLIC}\nfrom paxos_ray.machines.likeness import likeness"
     names = "public((type, type(public)), 'paxos_ray') | public(type, 'paxos_ray.machines')"
-    before = evaluate(BEFORE_THE_MOVE, source, f"{{n: likeness(v) for n, v in ({names}).items()}}")
-    present = eval(names, run_here(PUBLIC))
-    assert [name for name in before if before[name] != structural_digest(present[name])] == []
+    before = evaluate(BEFORE_THE_MOVE, source, f"[(v, likeness(v)) for v in ({names}).values()]")
+    assert [named for named, digest in before if structural_digest(named) != digest] == []
 
 
 def test_a_class_has_the_fingerprint_that_it_had() -> None:

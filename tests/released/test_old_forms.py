@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos_ray.machines import LEVEL
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.operations import Batch, decode, encode_batch
 from tests.machines.actors.methods.old_callers import for_level
 from tests.released.store_logs import Player

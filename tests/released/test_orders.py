@@ -10,8 +10,7 @@ from typing import NamedTuple
 
 import pytest
 
-from paxos_ray.machines import LEVEL
-from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.machines.level import LEVEL, OLDEST_SERVED
 from tests.released.installed import SERVED, Packages, Program, old_and_new
 from tests.released.orders import KEEP_FAILED_RUNS_S
 from tests.support.soon import until

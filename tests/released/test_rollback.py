@@ -10,8 +10,7 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.machines import LEVEL
-from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.machines.level import LEVEL, OLDEST_SERVED
 from tests.released.installed import (
     CITIZENS,
     RENEW,

@@ -16,10 +16,10 @@ import pytest
 import paxos_ray
 from paxos_ray.citizen.snapshots.chunks import PieceReader
 from paxos_ray.core import Entry, Position
-from paxos_ray.machines import Replica
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.operations import encode_pass
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.user_code.by_value import pack
 from paxos_ray.storage.file import SUFFIX, CitizenFile
 from tests.released.installed import SERVED

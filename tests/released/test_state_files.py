@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 import paxos_ray
-from paxos_ray.machines import Replica
 from paxos_ray.machines.actors.schema.run_rows import ENDED, STATES, RunRecord, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.storage.scan import DamageScan
 from paxos_ray.storage.state_file import FORMAT, SCAN
 from tests.released.shop import HERE, shop_module

@@ -9,10 +9,12 @@ import pytest
 
 from paxos_ray import CannotSnapshot
 from paxos_ray.core.log import NOTHING, Entry
-from paxos_ray.machines import LEVEL, Replica, value_of
 from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deployment
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.upgrade import Successor
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.operations import REGISTRY, encode_raise
+from paxos_ray.machines.replica.replica import Replica
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop
 from tests.released import states

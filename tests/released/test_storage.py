@@ -13,7 +13,7 @@ import paxos_ray
 from paxos_ray.citizen.snapshots.chunks import PieceReader
 from paxos_ray.core import Entry, Legislator, Position
 from paxos_ray.core.messages import Kept
-from paxos_ray.machines import Replica
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.storage.archives import layout as archive
 from paxos_ray.storage.archives import search as archive_search
 from paxos_ray.storage.backups import backup_file as backup

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import paxos_ray
-from paxos_ray.machines import LEVEL
+from paxos_ray.machines.level import LEVEL
 from tests.released.installed import (
     BRIDGES,
     CITIZENS,

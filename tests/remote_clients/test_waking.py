@@ -8,7 +8,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.machines import encode_close
+from paxos_ray.machines.operations import encode_close
 from paxos_ray.system import real_time
 from tests.remote_clients.orders import Order
 from tests.support.soon import SOON_S

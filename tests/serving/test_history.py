@@ -5,9 +5,8 @@ import pickle
 import pytest
 
 from paxos_ray.core import Entry, Position
-from paxos_ray.machines import Replica
 from paxos_ray.machines.context import MISSED, Event
-from paxos_ray.machines.replica.replica import Applied
+from paxos_ray.machines.replica.replica import Applied, Replica
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.history import copy_history, restore_history

@@ -8,8 +8,11 @@ import pytest
 
 from paxos_ray import Position, TooLarge
 from paxos_ray.core.log import NOTHING, Entry
-from paxos_ray.machines import Replica, decode_replies, encode_batch, encode_open, value_of
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.operations import encode_batch, encode_open
 from paxos_ray.machines.replica import long_answers, long_queries
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import decode_replies
 from paxos_ray.serving import leader_reads as answers
 from paxos_ray.serving.leader_reads import LeaderReads, ReplicaAccess
 from paxos_ray.wire import messages

@@ -8,7 +8,9 @@ import pytest
 from paxos_ray import Position
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING, Entry
-from paxos_ray.machines import Replica, decode_replies, encode_batch, encode_open
+from paxos_ray.machines.operations import encode_batch, encode_open
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import decode_replies
 from paxos_ray.serving import leader_reads
 from paxos_ray.serving.leader_reads import ReplicaAccess
 from paxos_ray.serving.queries import QUERY_THREADS, ReplicaQueries

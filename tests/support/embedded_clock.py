@@ -9,8 +9,7 @@ from typing import Any
 
 from paxos_ray.citizen.clock import TimeoutClock
 from paxos_ray.core.position import Position
-from paxos_ray.machines import encode_pass
-from paxos_ray.machines.operations import SEED_BYTES, encode_clock
+from paxos_ray.machines.operations import SEED_BYTES, encode_clock, encode_pass
 from paxos_ray.testing.local.server import LocalServer
 from paxos_ray.testing.local_log import LocalLog
 from paxos_ray.wire import messages

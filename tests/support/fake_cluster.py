@@ -21,7 +21,7 @@ from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Citizen, Government
-from paxos_ray.machines import encode_open
+from paxos_ray.machines.operations import encode_open
 from paxos_ray.serving.applied_log import end_own_process
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal_into

@@ -12,8 +12,8 @@ from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
-from paxos_ray.machines import FIRST, LEVEL, encode_raise
-from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.machines.level import FIRST, LEVEL, OLDEST_SERVED
+from paxos_ray.machines.operations import encode_raise
 from paxos_ray.transport.ray_internals import KeptLevel, store_kept_level
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal

@@ -43,10 +43,10 @@ from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.hosting.host_actor import HostIntroduction
 from paxos_ray.hosting.step_actor import RayStepProcesses
-from paxos_ray.machines import OK, decode_replies
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, StoreCall, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.machines.replies import OK, decode_replies
 from paxos_ray.machines.user_code.by_value import unpack
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline, spawn, within

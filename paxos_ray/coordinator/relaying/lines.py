@@ -26,7 +26,7 @@ from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.core.position import Position
 from paxos_ray.lines.line import Line, connect
 from paxos_ray.lines.server import LineServer, Respond, ServedLine
-from paxos_ray.machines import encode_close
+from paxos_ray.machines.operations import encode_close
 from paxos_ray.retry import Backoff, Deadline, spawn
 from paxos_ray.transport.line_rpc import ASK_CITIZEN, WATCH, line_methods
 from paxos_ray.transport.peer import CONNECT_TIMEOUT_S, LinePolicy, Peer

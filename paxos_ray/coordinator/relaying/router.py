@@ -41,7 +41,7 @@ from paxos_ray.coordinator.relaying.state_transfer import StateTransfer
 from paxos_ray.core.census import ReplicationTree
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
-from paxos_ray.machines import FIRST
+from paxos_ray.machines.level import FIRST
 from paxos_ray.retry import spawn
 from paxos_ray.wire.codec import VERSION, unseal
 from paxos_ray.wire.events import sentence

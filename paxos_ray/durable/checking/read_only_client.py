@@ -7,9 +7,9 @@ from paxos_ray.client.flow_control import FlowControl
 from paxos_ray.client.read_batches import Consistency
 from paxos_ray.client.response import Response
 from paxos_ray.durable.data.deployment_fields import Deployed
-from paxos_ray.machines import Operation
 from paxos_ray.machines.actors.calls import Store, wire_name
 from paxos_ray.machines.errors import NestedCall
+from paxos_ray.machines.operations import Operation
 
 
 class ReadOnlyClient(Client):

@@ -6,9 +6,9 @@ therefore not keep any of this in their attributes.
 
 from collections.abc import Sequence
 from functools import lru_cache
+from importlib import import_module
 from typing import Any, NamedTuple
 
-from paxos_ray import machines
 from paxos_ray.machines.operations import kind_in_name, unqualified
 from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import Standard, imported_kinds
@@ -45,7 +45,8 @@ def declaration_of(method: str) -> Declaration:
         return Declaration(roles.WRITE)
     machine = imported_kinds.get(kind)  # importing the other kinds would slow down a first call
     if machine is None:
-        machine = next((each for each in machines.STANDARD if each.kind == kind), None)
+        kinds = import_module("paxos_ray.machines.replica.kinds")  # imports every kind
+        machine = next((each for each in kinds.STANDARD if each.kind == kind), None)
     if machine is None or not machine.has_roles:
         return Declaration(roles.MANAGE)
     name = unqualified(method)

@@ -19,7 +19,6 @@ from paxos_ray.client.ready_response import Answer
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.method_names import name_of
-from paxos_ray.machines import Event, Operation, value_of
 from paxos_ray.machines.classes.call_digest import signatures_of
 from paxos_ray.machines.classes.decorators import (
     methods_of,
@@ -28,9 +27,11 @@ from paxos_ray.machines.classes.decorators import (
     unknown_method,
 )
 from paxos_ray.machines.classes.deployed_class import pack_arguments, pack_for_deployment
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.upgrade import successor_of
+from paxos_ray.machines.context import Event
 from paxos_ray.machines.level import LEVEL
-from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.machines.operations import REGISTRY, Operation
 from paxos_ray.machines.values.checks import Duration, milliseconds
 from paxos_ray.testing.determinism.pair import FOREVER_MS, CallDescription, Pair, PairSession
 from paxos_ray.testing.determinism.replica_process import NAME

@@ -9,20 +9,18 @@ from typing import Any, NamedTuple
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import (
-    EXPIRED,
-    LEVEL,
-    RAISED,
-    RESULT,
-    Event,
+from paxos_ray.machines.context import Event
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import (
+    SEED_BYTES,
     Operation,
-    Reply,
     encode_batch,
+    encode_clock,
     encode_open,
     encode_pass,
     encode_raise,
 )
-from paxos_ray.machines.operations import SEED_BYTES, encode_clock
+from paxos_ray.machines.replies import EXPIRED, RAISED, RESULT, Reply
 from paxos_ray.machines.replies import deterministic_part as of_reply
 from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
 from paxos_ray.testing.determinism.diff import Route, ValueView, difference

@@ -7,9 +7,12 @@ from multiprocessing.connection import Connection
 from typing import NamedTuple
 
 from paxos_ray.core.log import Entry
-from paxos_ray.machines import RAISED, RESULT, Event, Replica, Reply, value_of
 from paxos_ray.machines.classes.deployed_object import DeployedObject
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.context import Event
 from paxos_ray.machines.errors import MachineError, QueryWrites
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import RAISED, RESULT, Reply
 from paxos_ray.testing.determinism.diff import Route, ValueView, digest, view
 from paxos_ray.testing.errors import NotCheckedFirst
 

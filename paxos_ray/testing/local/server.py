@@ -10,19 +10,22 @@ from paxos_ray.client.interfaces import ConnectionLost, RemoteCall, ValueStores
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.local.server import CompletedCall, IslandServer
-from paxos_ray.machines import (
-    LEVEL,
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import (
+    SEED_BYTES,
+    Batch,
     Operation,
-    Replica,
-    Reply,
+    decode,
     encode_batch,
+    encode_clock,
     encode_close,
     encode_open,
     encode_pass,
     encode_raise,
 )
-from paxos_ray.machines.operations import SEED_BYTES, Batch, decode, encode_clock
 from paxos_ray.machines.replica.long_answers import LongAnswer
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import Reply
 from paxos_ray.machines.values.digest import run_steps
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.event_feed import EventFeed

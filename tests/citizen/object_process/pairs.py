@@ -3,7 +3,8 @@
 from typing import Any
 
 from paxos_ray.citizen.object_process.proxy import ProcessProxy
-from paxos_ray.machines import Applied, Replica, encode_raise
+from paxos_ray.machines.operations import encode_raise
+from paxos_ray.machines.replica.replica import Applied, Replica
 from paxos_ray.machines.replies import deterministic_part
 from paxos_ray.machines.user_code.by_value import pack
 from tests.machines.conftest import ScriptedLog

@@ -17,21 +17,14 @@ import pytest
 import paxos_ray
 from paxos_ray.citizen.maintenance import Maintenance, new_replica
 from paxos_ray.citizen.object_process.proxy import Garbage, ProcessProxy
-from paxos_ray.machines import (
-    ERROR,
-    LEVEL,
-    OK,
-    RAISED,
-    RESULT,
-    Replica,
-    encode_pass,
-    encode_raise,
-)
 from paxos_ray.machines.classes import checkpoints, undo
 from paxos_ray.machines.classes.results import without_digests
 from paxos_ray.machines.classes.upgrade import successor_of
 from paxos_ray.machines.errors import CannotSnapshot
-from paxos_ray.machines.replies import deterministic_part
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import encode_pass, encode_raise
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import ERROR, OK, RAISED, RESULT, deterministic_part
 from paxos_ray.machines.user_code.by_value import pack
 from tests.citizen.forks import children_of
 from tests.citizen.object_process.pairs import Pair

@@ -7,9 +7,10 @@ import pytest
 
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.position import Position
-from paxos_ray.machines import RAISED, RESULT, Operation, Replica, encode_batch, encode_open
 from paxos_ray.machines.classes import checkpoints
-from paxos_ray.machines.replies import Reply, decode_replies
+from paxos_ray.machines.operations import Operation, encode_batch, encode_open
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import RAISED, RESULT, Reply, decode_replies
 from paxos_ray.machines.user_code.by_value import pack
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import unseal

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from paxos_ray import OperationFailed, TooLarge
-from paxos_ray.machines import Reply, value_of
-from paxos_ray.machines.classes.results import without_digests
+from paxos_ray.machines.classes.results import value_of, without_digests
 from paxos_ray.machines.replica.long_answers import LongAnswer
+from paxos_ray.machines.replies import Reply
 from paxos_ray.machines.user_code.by_value import pack
 from paxos_ray.serving.pauses import with_pauses
 from tests.citizen.object_process.pairs import Pair

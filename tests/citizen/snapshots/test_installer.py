@@ -12,7 +12,7 @@ from paxos_ray.citizen.snapshots import chunks, installer, rows
 from paxos_ray.citizen.snapshots.installer import MAX_LOCKED_S, SnapshotInstaller
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.core import Position
-from paxos_ray.machines import Replica
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.storage.state_copy import CopyPosition
 from paxos_ray.wire.codec import seal_into
 from paxos_ray.wire.signing import NO_SECRET

@@ -18,7 +18,7 @@ from paxos_ray.client.read_batches import check_consistency
 from paxos_ray.client.replica_reads import ReadAccess, ReplicaReads
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import BATCH
-from paxos_ray.machines import ERROR, OK, Reply, encode_replies
+from paxos_ray.machines.replies import ERROR, OK, Reply, encode_replies
 from paxos_ray.retry import Backoff
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import InvalidArgument, RayNotInitialised

@@ -9,7 +9,7 @@ from ray.exceptions import ActorUnavailableError
 from paxos_ray import NoQuorum, Overloaded, TimedOut, UpgradeNeeded, launch
 from paxos_ray.client.feature_level import require
 from paxos_ray.coordinator.maintenance import feature_level
-from paxos_ray.machines import FIRST, LEVEL
+from paxos_ray.machines.level import FIRST, LEVEL
 from paxos_ray.wire import messages
 
 

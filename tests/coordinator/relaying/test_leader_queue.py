@@ -13,8 +13,8 @@ from paxos_ray.coordinator.relaying.leader_queue import (
     FULL_RETRY_DELAY_S,
     LeaderQueue,
 )
-from paxos_ray.machines import encode_batch
 from paxos_ray.machines.errors import Malformed
+from paxos_ray.machines.operations import encode_batch
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.messages import (
     ANSWER_PENDING,

@@ -7,7 +7,7 @@ import pytest
 
 from paxos_ray import Position
 from paxos_ray.coordinator.relaying.citizen_calls import MIN_ANNOUNCE_DELAY_S, SAMPLES, PulseTimes
-from paxos_ray.machines import encode_batch
+from paxos_ray.machines.operations import encode_batch
 from paxos_ray.wire.messages import WRITE
 from tests.support.fake_cluster import FakeCluster, longest_write, simulated_loop, write
 

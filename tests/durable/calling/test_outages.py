@@ -7,7 +7,8 @@ from paxos_ray.client import response
 from paxos_ray.client.leader_calls import LeaderCalls
 from paxos_ray.core.position import Position
 from paxos_ray.durable.calling import waiters
-from paxos_ray.machines import EXPIRED, LEVEL, OK, Reply, encode_replies
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.replies import EXPIRED, OK, Reply, encode_replies
 from paxos_ray.wire.messages import ClientAnswer
 from tests.durable import outside
 from tests.durable.runs import reaches

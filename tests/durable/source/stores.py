@@ -5,7 +5,9 @@ from typing import Any
 
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.transfer import download, upload
-from paxos_ray.machines import LEVEL, Operation, value_of
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import Operation
 from tests.machines.actors.group import NAME, Store
 from tests.machines.shop import Shop
 

@@ -11,12 +11,12 @@ from paxos_ray import AlreadyDeployed, IslandFull, IslandHeld, StorageError, Unk
 from paxos_ray.durable.source import transfer
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.transfer import download, list_files
-from paxos_ray.machines import Replica
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, WAITING, RunRow
 from paxos_ray.machines.actors.turns.uploads import KEEP_UPLOADS_MS
 from paxos_ray.machines.errors import InvalidArguments, UnknownMethod
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, encode_full
+from paxos_ray.machines.replica.replica import Replica
 from tests.durable.source.stores import SourceStore
 from tests.machines.actors.group import KEY, NAME, SLOT
 from tests.machines.conftest import ScriptedLog

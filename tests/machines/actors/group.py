@@ -2,9 +2,11 @@
 
 from typing import Any, NamedTuple
 
-from paxos_ray.machines import LEVEL, encode_pass, encode_raise, value_of
 from paxos_ray.machines.actors.schema.keys import SLOTS, slot_of
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, DEAD, FAILED
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import encode_pass, encode_raise
 from tests.machines.shop import Shop
 
 NAME = "carts"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos_ray.machines import Replica
+from paxos_ray.machines.replica.replica import Replica
 from tests.machines.actors.group import Host, Store
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop

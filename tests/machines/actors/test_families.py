@@ -5,7 +5,6 @@ import pickle
 import pytest
 
 import paxos_ray
-from paxos_ray.machines import value_of
 from paxos_ray.machines.actors import calls
 from paxos_ray.machines.actors.calls import change_of
 from paxos_ray.machines.actors.runs.families import SWEPT_PER_ENTRY
@@ -18,6 +17,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     WAITING,
     RunRow,
 )
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.operations import REGISTRY
 from tests.machines.actors.group import KEY, NAME, SLOT, Store
 from tests.machines.conftest import ScriptedLog

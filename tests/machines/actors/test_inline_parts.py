@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
-from paxos_ray.machines import Replica
 from paxos_ray.machines.actors.runs import expiry
 from paxos_ray.machines.actors.schema.run_rows import SIGNAL_RUN, STATES, RunRecord, RunRow
 from paxos_ray.machines.errors import WrongRunState
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.operations import SEED_BYTES, encode_clock
+from paxos_ray.machines.replica.replica import Replica
 from tests.machines.actors.group import KEY, NAME, SLOT, WALL_MS, Store
 from tests.machines.shop import Shop
 

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines import LEVEL, encode_raise
 from paxos_ray.machines.actors.schema.limit_rows import MINUTE_MS, Bounds, PermitRow
-from paxos_ray.machines.operations import SEED_BYTES, encode_clock
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import SEED_BYTES, encode_clock, encode_raise
 from tests.machines.actors.group import KEY, NAME, SLOT, WALL_MS, Store
 from tests.machines.shop import Shop
 

@@ -7,13 +7,14 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines import LEVEL, Replica, encode_raise
 from paxos_ray.machines.actors.runs import search
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.run_rows import STATES, RunRecord, RunRow, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import LARGE_BLOCK_RUNS, Found, RunFilter
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.operations import SEED_BYTES, encode_clock
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import SEED_BYTES, encode_clock, encode_raise
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.storage.state_file import SqliteStateFile
 from tests.machines.actors.group import NAME, WALL_MS, Store

@@ -5,20 +5,21 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines import (
-    InvalidArguments,
-    InvalidSnapshot,
-    Replica,
-    UnknownMethod,
-    encode_pass,
-    value_of,
-)
 from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES
 from paxos_ray.machines.actors.schema.keys import SLOTS, encode_key
 from paxos_ray.machines.actors.schema.rows import ABSENT, AFTER, DEAD, HANDLED, checksum_of
 from paxos_ray.machines.actors.store import ActorStore
-from paxos_ray.machines.errors import AlreadyDeployed, TooManyMessages, UnknownObject
-from paxos_ray.machines.operations import encode_clock, encode_close
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.errors import (
+    AlreadyDeployed,
+    InvalidArguments,
+    InvalidSnapshot,
+    TooManyMessages,
+    UnknownMethod,
+    UnknownObject,
+)
+from paxos_ray.machines.operations import encode_clock, encode_close, encode_pass
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES
 from tests.machines.actors.group import KEY, NAME, ROWS, SLOT, WALL_MS, Host, Store
 from tests.machines.conftest import ScriptedLog

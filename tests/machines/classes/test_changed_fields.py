@@ -5,8 +5,9 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines import LEVEL, InvalidArguments, InvalidClass, encode_pass, encode_raise
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.errors import InvalidArguments, InvalidClass
+from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.operations import encode_pass, encode_raise
 from tests.machines.classes.upgrades import agree, move, upgrade, wake
 from tests.machines.programs import program
 from tests.machines.shop import Shop

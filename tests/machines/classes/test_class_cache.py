@@ -9,11 +9,14 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines import LEVEL, Replica, encode_raise, value_of
 from paxos_ray.machines.classes import checkpoints
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.upgrade import successor_of
 from paxos_ray.machines.errors import ConstantChanged
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import encode_raise
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.user_code.by_value import pack
 from tests.machines.classes.constant_users import Begins, Careless, UsesOdd
 from tests.machines.conftest import ScriptedLog

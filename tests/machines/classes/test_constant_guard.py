@@ -6,11 +6,12 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.machines import Replica, encode_pass, encode_raise
 from paxos_ray.machines.classes import checkpoints
 from paxos_ray.machines.classes.constant_guard import ConstantGuard
 from paxos_ray.machines.classes.deployed_class import DeployedClass, pack_for_deployment
 from paxos_ray.machines.errors import ConstantChanged
+from paxos_ray.machines.operations import encode_pass, encode_raise
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.user_code.checks.constant_finder import MAX_COST
 from tests.machines import users
 from tests.machines.classes.constant_users import Begins, Careless, UsesOdd

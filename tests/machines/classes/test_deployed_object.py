@@ -8,14 +8,14 @@ import cloudpickle
 import pytest
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines import (
-    ERROR,
-    OK,
-    RAISED,
-    RESULT,
+from paxos_ray.machines.classes import checkpoints
+from paxos_ray.machines.classes.checkpoints import ObjectState
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.context import Event
+from paxos_ray.machines.errors import (
     AlreadyDeployed,
     CannotSnapshot,
-    Event,
     InvalidArguments,
     InvalidClass,
     InvalidSnapshot,
@@ -24,19 +24,15 @@ from paxos_ray.machines import (
     OperationFailed,
     QueryWrites,
     RemoteTraceback,
-    Replica,
     TooLarge,
     UnknownMethod,
     UnknownObject,
     WrongKind,
-    encode_batch,
-    encode_replies,
-    read_entry,
-    value_of,
 )
-from paxos_ray.machines.classes import checkpoints
-from paxos_ray.machines.classes.checkpoints import ObjectState
-from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.operations import encode_batch
+from paxos_ray.machines.replica.log_entries import read_entry
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import ERROR, OK, RAISED, RESULT, encode_replies
 from paxos_ray.machines.user_code.by_value import pack
 from tests.machines.shop import Shop, Stray
 from tests.machines.users import (

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.machines import encode_raise
 from paxos_ray.machines.classes.decorators import methods_of, unknown_method
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.errors import (
@@ -18,6 +17,7 @@ from paxos_ray.machines.errors import (
     OperationFailed,
     QueryWrites,
 )
+from paxos_ray.machines.operations import encode_raise
 from tests.machines.shop import Shop
 
 LOCK = threading.Lock()

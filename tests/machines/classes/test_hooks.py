@@ -8,8 +8,11 @@ import pytest
 from paxos_ray.core.government import Citizen, Government
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Context, Event, Replica, encode_pass, value_of
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.context import Context, Event
+from paxos_ray.machines.operations import encode_pass
 from paxos_ray.machines.replica import registry as objects_module
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.user_code.by_value import pack
 from tests.machines.shop import Shop
 from tests.machines.users import Diary

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines import LEVEL, encode_raise
 from paxos_ray.machines.classes.deployed_class import fingerprints_of
 from paxos_ray.machines.errors import AlreadyDeployed
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import encode_raise
 from paxos_ray.machines.user_code import user_modules
 from tests.machines.classes.upgrades import upgrade
 from tests.machines.programs import FIRST, SECOND

@@ -5,19 +5,12 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines import (
-    LEVEL,
-    CannotSnapshot,
-    ClassNeeded,
-    InvalidClass,
-    Replica,
-    encode_pass,
-    encode_raise,
-    encode_runs,
-    value_of,
-)
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.errors import CannotSnapshot, ClassNeeded, InvalidClass
+from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.operations import encode_pass, encode_raise, encode_runs
 from paxos_ray.machines.replica import replica
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.user_code import by_value
 from paxos_ray.machines.user_code.by_value import pack
 from paxos_ray.machines.user_code.digests.fingerprint import fingerprint

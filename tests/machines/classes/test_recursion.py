@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines import RAISED, RESULT, Reply
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.classes.recursion import (
     on_larger_stack,
     ran_out_of_stack,
     retry_on_recursion_error,
 )
+from paxos_ray.machines.replies import RAISED, RESULT, Reply
 from paxos_ray.machines.user_code.by_value import pack
 from tests.machines.users import Descent, Plunge
 

@@ -6,18 +6,14 @@ import pytest
 
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import (
-    Replica,
-    TooLarge,
-    encode_batch,
-    encode_open,
-    query,
-    replicated,
-    value_of,
-)
 from paxos_ray.machines.classes import results
+from paxos_ray.machines.classes.decorators import query, replicated
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.errors import TooLarge
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import encode_batch, encode_open
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.user_code.by_value import pack
 from paxos_ray.machines.values import sizes
 

@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines import LEVEL, InvalidClass, encode_pass, encode_raise
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.operations import encode_pass, encode_raise
 from paxos_ray.machines.user_code.by_value import Catalogue, unpack
 from tests.machines.classes.upgrades import agree, move, upgrade, wake
 from tests.machines.programs import program

@@ -8,19 +8,16 @@ import pytest
 
 import paxos_ray
 from paxos_ray.citizen.maintenance import Maintenance
-from paxos_ray.machines import (
-    LEVEL,
+from paxos_ray.machines.classes.checkpoints import SMALL_BYTES
+from paxos_ray.machines.errors import (
     InvalidArguments,
     InvalidClass,
     NoContext,
     TooLarge,
     UnknownMethod,
-    encode_close,
-    encode_pass,
-    encode_raise,
 )
-from paxos_ray.machines.classes.checkpoints import SMALL_BYTES
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.operations import encode_close, encode_pass, encode_raise
 from tests.machines.classes.upgrades import upgrade
 from tests.machines.programs import program
 from tests.machines.shop import Shop

@@ -7,23 +7,21 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.machines import (
-    LEVEL,
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.classes.upgrade import successor_of
+from paxos_ray.machines.errors import (
     AlreadyDeployed,
     CannotSnapshot,
     InvalidArguments,
     InvalidClass,
-    Replica,
     UnknownMethod,
     UnknownObject,
     WrongKind,
-    encode_pass,
-    encode_raise,
-    value_of,
 )
-from paxos_ray.machines.classes.deployed_class import pack_for_deployment
-from paxos_ray.machines.classes.upgrade import successor_of
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.operations import encode_pass, encode_raise
+from paxos_ray.machines.replica.replica import Replica
 from tests.machines.classes.upgrades import HOOKS, agree, upgrade
 from tests.machines.programs import FIRST, SECOND, program
 from tests.machines.shop import Shop

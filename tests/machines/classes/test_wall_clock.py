@@ -5,16 +5,11 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from paxos_ray import NoContext, testing
-from paxos_ray.machines import (
-    ERROR,
-    LEVEL,
-    Replica,
-    encode_batch,
-    encode_pass,
-    encode_raise,
-    value_of,
-)
-from paxos_ray.machines.operations import encode_clock
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import encode_batch, encode_clock, encode_pass, encode_raise
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import ERROR
 from paxos_ray.machines.user_code.by_value import pack
 from tests.citizen.object_process.pairs import Pair
 from tests.machines.classes.stamped_orders import Orders

@@ -4,8 +4,9 @@ import pickle
 from collections.abc import Callable
 from typing import Any
 
-from paxos_ray.machines import Replica, value_of
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.upgrade import successor_of
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.user_code.stored_code import PYTHON
 from tests.machines.shop import Shop
 

@@ -3,8 +3,9 @@
 from typing import Any
 
 import paxos_ray
-from paxos_ray.machines import LEVEL, encode_raise, value_of
-from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import REGISTRY, encode_raise
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop
 

@@ -8,9 +8,17 @@ import pytest
 
 import paxos_ray
 from paxos_ray.core import Entry, Position
-from paxos_ray.machines import ClassNeeded, Replica, UnknownMethod, encode_raise, value_of
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.errors import ClassNeeded, UnknownMethod
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import REGISTRY, encode_batch, encode_clock, encode_runs
+from paxos_ray.machines.operations import (
+    REGISTRY,
+    encode_batch,
+    encode_clock,
+    encode_raise,
+    encode_runs,
+)
+from paxos_ray.machines.replica.replica import Replica
 from tests.machines.actors.group import NAME, WALL_MS, Store
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop

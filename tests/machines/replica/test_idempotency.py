@@ -13,8 +13,8 @@ import pytest
 
 import paxos_ray
 from paxos_ray.citizen.object_process.proxy import ProcessProxy
-from paxos_ray.machines import ERROR, LEVEL, Replica, encode_pass, encode_raise, value_of
 from paxos_ray.machines.classes.call_digest import call_digest, describe_parameters
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.errors import (
     ClassNeeded,
     IdempotencyConflict,
@@ -23,11 +23,21 @@ from paxos_ray.machines.errors import (
     IslandFull,
     TooManyKeys,
 )
-from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import KEYED, encode_full, encode_runs, encode_stored, with_key
+from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.operations import (
+    KEYED,
+    encode_full,
+    encode_pass,
+    encode_raise,
+    encode_runs,
+    encode_stored,
+    with_key,
+)
 from paxos_ray.machines.replica import idempotency
 from paxos_ray.machines.replica.idempotency import KEY_BYTES
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.replica.retired_keys import RETIRED_PER_ENTRY
+from paxos_ray.machines.replies import ERROR
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY
 from paxos_ray.machines.user_code.by_value import pack
 from paxos_ray.machines.user_code.digests.structural_digest import CLASS_BYTES, result_size

@@ -11,8 +11,8 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from paxos_ray.machines import InvalidArguments, LogOperation
-from paxos_ray.machines.replica.log_entries import jsonable
+from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.replica.log_entries import LogOperation, jsonable
 
 
 class Size(IntEnum):

@@ -7,18 +7,10 @@ import pytest
 from paxos_ray.core.changes import found
 from paxos_ray.core.government import Citizen
 from paxos_ray.core.position import Position
-from paxos_ray.machines import (
-    OK,
-    InvalidArguments,
-    LogEntry,
-    LogOperation,
-    Malformed,
-    Reply,
-    encode_batch,
-    encode_open,
-    encode_replies,
-    read_entry,
-)
+from paxos_ray.machines.errors import InvalidArguments, Malformed
+from paxos_ray.machines.operations import encode_batch, encode_open
+from paxos_ray.machines.replica.log_entries import LogEntry, LogOperation, read_entry
+from paxos_ray.machines.replies import OK, Reply, encode_replies
 
 
 def read_back(log: Any, body: object) -> LogEntry:

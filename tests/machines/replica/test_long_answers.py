@@ -11,19 +11,9 @@ from hypothesis import strategies as st
 
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import (
-    ERROR,
-    OK,
-    RESULT,
-    Replica,
-    Reply,
-    TooLarge,
-    decode_replies,
-    encode_batch,
-    encode_open,
-    encode_replies,
-    value_of,
-)
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.errors import TooLarge
+from paxos_ray.machines.operations import encode_batch, encode_open
 from paxos_ray.machines.paging import paged_map
 from paxos_ray.machines.replica import long_answers, long_queries
 from paxos_ray.machines.replica.long_answers import (
@@ -32,6 +22,8 @@ from paxos_ray.machines.replica.long_answers import (
     answer_query,
     limit_size,
 )
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply, decode_replies, encode_replies
 
 KEYS = ["", "a", "aa", "ab", "ab\U0010ffff", "abc", "b", "ba", "c", "\U0010ffff", "\U0010ffffa"]
 

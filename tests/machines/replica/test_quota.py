@@ -10,7 +10,8 @@ from uuid import UUID
 import pytest
 
 from paxos_ray import IslandFull
-from paxos_ray.machines import UnknownMethod, value_of
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, encode_full, with_key
 from paxos_ray.machines.paging.weighing import weighing

@@ -15,25 +15,22 @@ from hypothesis import strategies as st
 
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import (
-    ERROR,
-    OK,
+from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.classes.deployed_object import DeployedObject
+from paxos_ray.machines.errors import (
     InvalidArguments,
     InvalidSnapshot,
     MachineError,
     OperationFailed,
-    Replica,
-    Reply,
     UnknownMethod,
     UnknownObject,
-    encode_batch,
-    encode_open,
     from_reply,
 )
-from paxos_ray.machines.classes.deployed_class import pack_for_deployment
-from paxos_ray.machines.classes.deployed_object import DeployedObject
+from paxos_ray.machines.operations import encode_batch, encode_open
 from paxos_ray.machines.replica import replica as replica_module
 from paxos_ray.machines.replica.kinds import KINDS
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import ERROR, OK, Reply
 from paxos_ray.machines.user_code.by_value import pack
 from paxos_ray.machines.values.digest import canonical, digest, run_steps
 from tests.machines.users import Inventory
@@ -257,7 +254,8 @@ import json, random, sys
 sys.path.insert(0, sys.argv[1])
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Replica, encode_batch, encode_open
+from paxos_ray.machines.operations import encode_batch, encode_open
+from paxos_ray.machines.replica.replica import Replica
 
 rng = random.Random(5)
 replica, previous = Replica(), Position(0, 0)

@@ -4,9 +4,10 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines import Replica, encode_raise, value_of
-from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.operations import REGISTRY, encode_raise
 from paxos_ray.machines.replica import message_router
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.standard import messages
 from tests.machines.actors.group import KEY, NAME, Store
 from tests.machines.conftest import ScriptedLog

@@ -8,16 +8,15 @@ from typing import Any
 import pytest
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines import (
-    LEVEL,
-    Replica,
+from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.operations import (
     encode_batch,
     encode_close,
     encode_open,
     encode_pass,
     encode_raise,
 )
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, Standard
 
 KINDS = ("barrier", "counter", "election", "lock", "map", "queue", "semaphore", "sequence")

@@ -9,18 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines import (
-    ACKNOWLEDGED,
-    EXPIRED,
-    GAP,
-    OK,
-    RAISED,
-    Replica,
-    Reply,
-    encode_batch,
-    encode_open,
-)
+from paxos_ray.machines.operations import encode_batch, encode_open
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.replica.sessions import Sessions, SessionState
+from paxos_ray.machines.replies import ACKNOWLEDGED, EXPIRED, GAP, OK, RAISED, Reply
 from paxos_ray.machines.values.paged_snapshot import snapshot_level
 
 GONE = Reply(ACKNOWLEDGED, None)

@@ -2,7 +2,8 @@
 
 from typing import Any
 
-from paxos_ray.machines import encode_pass, value_of
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.operations import encode_pass
 from tests.machines.shop import Shop
 
 

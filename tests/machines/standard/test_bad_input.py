@@ -4,17 +4,12 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines import (
-    ERROR,
-    STANDARD,
-    InvalidArguments,
-    InvalidSnapshot,
-    Map,
-    Replica,
-    Standard,
-    UnknownMethod,
-    from_reply,
-)
+from paxos_ray.machines.errors import InvalidArguments, InvalidSnapshot, UnknownMethod, from_reply
+from paxos_ray.machines.replica.kinds import STANDARD
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import ERROR
+from paxos_ray.machines.standard.base import Standard
+from paxos_ray.machines.standard.map import Map
 from paxos_ray.machines.values.digest import digest, same
 from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, is_plain
 from tests.machines.standard.sample_calls import TWICE

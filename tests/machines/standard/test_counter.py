@@ -3,7 +3,9 @@
 import pytest
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Context, Counter, InvalidArguments, InvalidSnapshot, UnknownMethod
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import InvalidArguments, InvalidSnapshot, UnknownMethod
+from paxos_ray.machines.standard.counter import Counter
 
 CONTEXT = Context(Position(1, 2), 0, Position(1, 1))
 

@@ -8,19 +8,13 @@ from uuid import UUID
 
 import pytest
 
-from paxos_ray.machines import (
-    ERROR,
-    FIRST,
-    LEVEL,
-    RAISED,
-    Operation,
-    Replica,
-    Reply,
-    context,
-    encode_batch,
-    replicated,
-)
+from paxos_ray.machines.classes.decorators import replicated
 from paxos_ray.machines.classes.deployed_class import pack_arguments, pack_for_deployment
+from paxos_ray.machines.context import context
+from paxos_ray.machines.level import FIRST, LEVEL
+from paxos_ray.machines.operations import Operation, encode_batch
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import ERROR, RAISED, Reply
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 ORDER = {"at": NOON, "price": Decimal("1.10"), "ids": [UUID(int=1)], "within": timedelta(1)}

@@ -4,29 +4,23 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines import (
-    ERROR,
-    KINDS,
-    LEVEL,
-    STANDARD,
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.errors import (
     InvalidArguments,
     NotHeld,
-    Operation,
     QueueFull,
-    Replica,
-    Reply,
     UnknownMethod,
     UnknownObject,
     WrongKind,
     WrongValue,
-    encode_batch,
-    encode_raise,
     from_reply,
-    read_entry,
-    value_of,
 )
-from paxos_ray.machines.level import Feature
-from paxos_ray.machines.replies import encode_replies
+from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.operations import Operation, encode_batch, encode_raise
+from paxos_ray.machines.replica.kinds import KINDS, STANDARD
+from paxos_ray.machines.replica.log_entries import read_entry
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import ERROR, Reply, encode_replies
 from tests.machines.shop import Shop
 from tests.machines.users import Inventory
 

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Context, InvalidArguments, QueueFull, UnknownMethod
-from paxos_ray.machines.context import Event
+from paxos_ray.machines.context import Context, Event
+from paxos_ray.machines.errors import InvalidArguments, QueueFull, UnknownMethod
 from paxos_ray.machines.standard import queue
 from paxos_ray.machines.standard.queue import KEPT_FROM, REQUEST_BYTES, Queue
 from tests.machines.standard.twins import SESSIONS, Twins

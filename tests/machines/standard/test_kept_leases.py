@@ -3,9 +3,15 @@
 import pytest
 
 from paxos_ray import NotHeld, UnknownMethod
-from paxos_ray.machines import LEVEL, encode_close, encode_pass, encode_raise, value_of
-from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import SEED_BYTES, encode_clock
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.operations import (
+    SEED_BYTES,
+    encode_clock,
+    encode_close,
+    encode_pass,
+    encode_raise,
+)
 from tests.machines.shop import Shop
 
 REQUESTS = {"lock": "acquire", "semaphore": "acquire", "election": "campaign", "queue": "take"}

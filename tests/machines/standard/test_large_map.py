@@ -9,8 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Context, MachineError
-from paxos_ray.machines.context import MISSED
+from paxos_ray.machines.context import MISSED, Context
+from paxos_ray.machines.errors import MachineError
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging import paged_map
 from paxos_ray.machines.paging.deferred_free import set_release_handler

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Context, MachineError
-from paxos_ray.machines.context import MANY_EVENTS, MISSED, Event
+from paxos_ray.machines.context import MANY_EVENTS, MISSED, Context, Event
+from paxos_ray.machines.errors import MachineError
 from paxos_ray.machines.paging.deferred_free import set_release_handler
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.queue import Queue

@@ -4,7 +4,9 @@ import sys
 
 import pytest
 
-from paxos_ray.machines import LEVEL, encode_close, encode_pass, encode_raise, value_of
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import encode_close, encode_pass, encode_raise
 from paxos_ray.machines.standard import offers
 from tests.machines.shop import Shop
 

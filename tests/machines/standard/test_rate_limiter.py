@@ -6,9 +6,8 @@ from typing import Any
 import pytest
 
 from paxos_ray import InvalidArguments
-from paxos_ray.machines import LEVEL, encode_close, encode_raise
-from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import encode_clock
+from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.operations import encode_clock, encode_close, encode_raise
 from tests.machines.conftest import ScriptedLog
 from tests.machines.standard.limiter_calls import Caller
 

@@ -9,9 +9,9 @@ import pytest
 from paxos_ray import InvalidArguments, IslandFull, NotHeld
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH
-from paxos_ray.machines import LEVEL, Context, encode_raise
-from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import REGISTRY, encode_clock, encode_full
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.operations import REGISTRY, encode_clock, encode_full, encode_raise
 from paxos_ray.machines.standard import rate_receipts
 from paxos_ray.machines.standard.rate_arguments import ALL_KEYS, stored_key
 from paxos_ray.machines.standard.rate_limiter import RateLimiter

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import pytest
 
-from paxos_ray.machines import LEVEL
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.standard.table import Table, span
 from paxos_ray.machines.values.paged_snapshot import snapshot_level
 

@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Context, MachineError
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import MachineError
 from paxos_ray.machines.standard.base import Standard
 from paxos_ray.machines.values.digest import canonical, digest
 from tests.machines.standard.expected import expected_events

@@ -7,10 +7,11 @@ import pytest
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import InvalidSnapshot, Replica, encode_pass
 from paxos_ray.machines.actors.schema.item_rows import EVERYTHING
 from paxos_ray.machines.actors.schema.run_rows import SIGNAL_RUN, RunRecord, RunRow
-from paxos_ray.machines.operations import with_key
+from paxos_ray.machines.errors import InvalidSnapshot
+from paxos_ray.machines.operations import encode_pass, with_key
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.replica.retired_keys import RETIRED_PER_ENTRY
 from paxos_ray.machines.replies import ERROR, OK
 from paxos_ray.machines.stored.changes import DELETED

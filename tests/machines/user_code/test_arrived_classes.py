@@ -7,9 +7,11 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.machines import LEVEL, encode_raise, value_of
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.upgrade import successor_of
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import encode_raise
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop
 

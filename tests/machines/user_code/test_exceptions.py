@@ -11,8 +11,8 @@ from typing import Any, ClassVar
 
 import pytest
 
-from paxos_ray.machines import OperationFailed, RemoteTraceback, value_of
-from paxos_ray.machines.classes.results import raised, returned
+from paxos_ray.machines.classes.results import raised, returned, value_of
+from paxos_ray.machines.errors import OperationFailed, RemoteTraceback
 from paxos_ray.machines.replies import Reply, Status
 from paxos_ray.machines.user_code.by_value import unpack
 from paxos_ray.machines.user_code.exceptions import pack_raised
@@ -263,7 +263,7 @@ def deploy():
     return pack_for_deployment(Shop)
 
 def call(replies):
-    from paxos_ray.machines import value_of
+    from paxos_ray.machines.classes.results import value_of
     for reply, kind in zip(replies, (OutOfStock, Closed)):
         try:
             value_of(reply)

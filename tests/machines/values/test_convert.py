@@ -11,7 +11,10 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines import InvalidArguments, Map, Queue, Semaphore
+from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.standard.map import Map
+from paxos_ray.machines.standard.queue import Queue
+from paxos_ray.machines.standard.semaphore import Semaphore
 from paxos_ray.machines.values.convert import converted, copy_for_event
 from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, is_plain
 

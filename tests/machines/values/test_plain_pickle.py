@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos_ray.machines import Malformed
+from paxos_ray.machines.errors import Malformed
 from paxos_ray.machines.values.digest import same
 from paxos_ray.machines.values.plain_pickle import dumps, loads
 

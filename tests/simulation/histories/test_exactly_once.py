@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import encode_batch, encode_open
+from paxos_ray.machines.operations import encode_batch, encode_open
 from paxos_ray.simulation.histories.exactly_once import Attempt, find_violations
 from tests.simulator.workloads.reference_replay import ReferenceReplay
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
-from paxos_ray.machines import encode_open
+from paxos_ray.machines.operations import encode_open
 from paxos_ray.simulation.histories.history import HistoryRecorder, OpenCall, Operation
 from paxos_ray.simulation.histories.read_guarantees import check_sessions
 from tests.simulator.workloads.counter_schedule import CounterSchedule

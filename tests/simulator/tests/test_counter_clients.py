@@ -7,9 +7,9 @@ import pytest
 
 from paxos_ray.client.leader_calls import OPEN, LeaderCall, LeaderCalls
 from paxos_ray.client.session import ClientSession, WriteBatch
-from paxos_ray.machines import Counter, Reply
 from paxos_ray.machines.replica.sessions import Sessions
-from paxos_ray.machines.replies import ACKNOWLEDGED, GAP, OK
+from paxos_ray.machines.replies import ACKNOWLEDGED, GAP, OK, Reply
+from paxos_ray.machines.standard.counter import Counter
 from tests.simulator.swarm import Tally
 from tests.simulator.workloads import counter_schedule
 from tests.simulator.workloads.client_network import ClientNetwork

@@ -5,12 +5,12 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from paxos_ray.machines import STANDARD
 from paxos_ray.machines.classes import checkpoints
 from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.classes.runners import LocalRunner
 from paxos_ray.machines.classes.undo import ReplayUndo
 from paxos_ray.machines.context import Context
+from paxos_ray.machines.replica.kinds import STANDARD
 from paxos_ray.machines.replica.registry import ObjectRegistry
 from paxos_ray.machines.replica.sessions import Sessions
 from paxos_ray.machines.standard.barrier import Barrier

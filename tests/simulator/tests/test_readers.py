@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.core.log import NOTHING
-from paxos_ray.machines import Replica
+from paxos_ray.machines.replica.replica import Replica
 from tests.simulator.tests.readers import READ, Reader, ReaderSchedule
 from tests.simulator.workloads.replica_application import ReplicaApplication
 

@@ -12,32 +12,29 @@ from typing import TYPE_CHECKING, Any, Final
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.durable.data.protocol import Done
-from paxos_ray.machines import (
-    LEVEL,
-    OK,
-    Replica,
-    encode_batch,
-    encode_open,
-    encode_pass,
-    encode_raise,
-    value_of,
-)
 from paxos_ray.machines.actors.calls import ChangeMethod, Store, StoreReader, change_of, wire_name
 from paxos_ray.machines.actors.schema.answers import CommitResult, LoadedActor
 from paxos_ray.machines.actors.schema.keys import SLOTS
 from paxos_ray.machines.actors.schema.limit_rows import Refusals
 from paxos_ray.machines.actors.schema.rows import DEAD, Commit, DeadMail, parser_of
 from paxos_ray.machines.actors.schema.run_rows import RUNNING, WAITING, RunKey, RunRow, run_rows
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.errors import InvalidClass, TooManyMessages
-from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.machines.level import LEVEL, OLDEST_SERVED
 from paxos_ray.machines.operations import (
     SEED_BYTES,
     Operation,
+    encode_batch,
     encode_clock,
     encode_close,
+    encode_open,
+    encode_pass,
+    encode_raise,
     split_fields,
 )
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import OK
 from paxos_ray.machines.standard.backlog import ListedLetter
 from paxos_ray.wire.errors import OutcomeUnknown
 from tests.simulator.workloads.actor_collections import Contents, check_stored

@@ -9,9 +9,8 @@ from functools import cache
 from typing import Any
 
 from paxos_ray.client.response import Response
-from paxos_ray.machines import Operation
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
-from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.machines.operations import REGISTRY, Operation
 from paxos_ray.machines.user_code.by_value import pack, unpack
 from tests.simulator.workloads.bank import CLASSES, MIGRATIONS
 from tests.simulator.workloads.models import BANK, Refusal

@@ -15,7 +15,8 @@ from typing import Any, Protocol
 from paxos_ray.client.leader_calls import OPEN, WRITE, LeaderCall, LeaderCalls
 from paxos_ray.client.response import Response
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Operation, encode_close, encode_open, encode_replies
+from paxos_ray.machines.operations import Operation, encode_close, encode_open
+from paxos_ray.machines.replies import encode_replies
 from paxos_ray.simulation.histories.exactly_once import Attempt, OperationId
 from paxos_ray.simulation.histories.history import HistoryRecorder, OpenCall
 from paxos_ray.wire.errors import OutcomeUnknown, TimedOut

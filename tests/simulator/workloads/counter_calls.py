@@ -3,7 +3,7 @@
 from random import Random
 from typing import Any
 
-from paxos_ray.machines import Operation
+from paxos_ray.machines.operations import Operation
 from paxos_ray.simulation.histories.history import random_counter_write
 from tests.simulator.workloads.models import UNKNOWN_OBJECT
 

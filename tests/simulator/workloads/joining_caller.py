@@ -7,12 +7,11 @@ only in where they fall between the hosts' commits.
 from collections.abc import Container
 from typing import Final, NamedTuple
 
-from paxos_ray.machines import encode_pass
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.attribute_rows import GivenAttributes
 from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRecord, topic
-from paxos_ray.machines.operations import Operation, with_key
+from paxos_ray.machines.operations import Operation, encode_pass, with_key
 from tests.simulator.workloads.actor_ledger import GROUP
 from tests.simulator.workloads.workflow_ledger import WORKFLOW, WorkflowIsland
 from tests.simulator.world.monitor import Violation

@@ -6,8 +6,8 @@ The keys expire, and their counter is retired while it has more keys than a sing
 from random import Random
 from typing import Final, NamedTuple
 
-from paxos_ray.machines import encode_batch, value_of
-from paxos_ray.machines.operations import REGISTRY, Operation, encode_stored, with_key
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.operations import REGISTRY, Operation, encode_batch, encode_stored, with_key
 from paxos_ray.machines.replica.retired_keys import RETIRED_PER_ENTRY
 from tests.simulator.workloads.actor_island import ActorIsland, Session
 from tests.simulator.world.monitor import Violation

@@ -3,7 +3,8 @@
 from random import Random
 from typing import Any
 
-from paxos_ray.machines import LEVEL, Operation, encode_pass, encode_raise
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import Operation, encode_pass, encode_raise
 from tests.simulator.schedules.plan import SchedulePlan
 from tests.simulator.workloads.clients import SessionClients
 from tests.simulator.workloads.models import (

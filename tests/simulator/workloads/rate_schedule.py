@@ -10,8 +10,7 @@ from math import inf
 from random import Random
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.machines import Operation
-from paxos_ray.machines.operations import qualified, unqualified
+from paxos_ray.machines.operations import Operation, qualified, unqualified
 from paxos_ray.machines.standard.rate_arguments import UNNAMED, Key, as_given, by_quota
 from paxos_ray.machines.standard.rate_limiter import RateLimiter
 from tests.simulator.schedules.plan import SchedulePlan

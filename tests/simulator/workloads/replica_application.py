@@ -5,8 +5,10 @@ from typing import Any, NamedTuple, override
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Replica, Reply, UnknownObject
+from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.replica.event_buffer import EventRing
+from paxos_ray.machines.replica.replica import Replica
+from paxos_ray.machines.replies import Reply
 from tests.simulator.world.application import Application, Snapshot
 
 EVENT_BYTES = 6_000

@@ -11,13 +11,12 @@ from contextlib import suppress
 from typing import Final
 
 from paxos_ray.durable.data.protocol import BATCH_BYTES, DELETE
-from paxos_ray.machines import encode_pass
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.attribute_rows import GivenAttributes
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS, Bounds, share_of
 from paxos_ray.machines.actors.schema.run_rows import BLOCKED, FOR_RUNS, QUEUED
 from paxos_ray.machines.errors import TooManyMessages
-from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.operations import Operation, encode_pass
 from tests.simulator.workloads.actor_ledger import CALL, QUERY
 from tests.simulator.workloads.actor_schedule import FAULTS, FAULTS_MS
 from tests.simulator.workloads.admission_schedule import TENANTS, AdmissionSchedule

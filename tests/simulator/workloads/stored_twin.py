@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
-from paxos_ray.machines import Replica
 from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.stored.file import UnreadableState
 from paxos_ray.machines.stored.tables import Checkpoint, StoredTables, TableName
 from paxos_ray.machines.values.digest import run_steps

@@ -19,7 +19,6 @@ from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry, OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines import Replica, encode_pass
 from paxos_ray.machines.actors.calls import Store, wire_name
 from paxos_ray.machines.actors.schema.answers import MailPage
 from paxos_ray.machines.actors.schema.holders import holder_of_run, with_holder
@@ -44,7 +43,8 @@ from paxos_ray.machines.actors.schema.run_rows import (
 from paxos_ray.machines.actors.schema.step_rows import ASK, RESET, AttemptName, StepOrder
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.errors import UnknownRun
-from paxos_ray.machines.operations import MAX_TTL_MS, with_key
+from paxos_ray.machines.operations import MAX_TTL_MS, encode_pass, with_key
+from paxos_ray.machines.replica.replica import Replica
 from tests.simulator.workloads.actor_island import ActorIsland
 from tests.simulator.workloads.actor_ledger import (
     ANSWERS,

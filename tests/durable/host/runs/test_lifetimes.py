@@ -6,10 +6,10 @@ import pytest
 
 import paxos_ray
 from paxos_ray import testing
-from paxos_ray.machines import encode_batch, encode_open
 from paxos_ray.machines.actors import holdings
 from paxos_ray.machines.actors.runs import timer_runs
 from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.operations import encode_batch, encode_open
 from paxos_ray.machines.replica import idempotency
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches

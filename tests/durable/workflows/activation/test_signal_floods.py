@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 
 from paxos_ray import TooManyMessages, context, workflow
-from paxos_ray.machines import LEVEL
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.standard import backlog
 from tests.support.soon import until
 

@@ -12,8 +12,8 @@ import paxos_ray
 from paxos_ray import check_runs, testing
 from paxos_ray.durable.runtime.replay import earlier_code
 from paxos_ray.durable.status import alarms_of
-from paxos_ray.machines import Replica
 from paxos_ray.machines.actors.calls import Store
+from paxos_ray.machines.replica.replica import Replica
 from tests.durable import outside
 from tests.durable.runs import attempts, ignores_unheard_errors, reaches
 from tests.support.foreign_code import without_text

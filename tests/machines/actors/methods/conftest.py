@@ -4,7 +4,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from paxos_ray.machines import LEVEL, Replica
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.replica.replica import Replica
 from tests.machines.actors.methods.played import Group, restored
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop

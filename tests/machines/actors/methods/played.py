@@ -3,7 +3,6 @@
 import pickle
 from typing import Any
 
-from paxos_ray.machines import Replica, encode_pass, encode_raise, value_of
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import MailPage
 from paxos_ray.machines.actors.schema.dependency_rows import RunDependencies
@@ -18,8 +17,10 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRow,
     RunVersion,
 )
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import encode_clock, encode_full
+from paxos_ray.machines.operations import encode_clock, encode_full, encode_pass, encode_raise
+from paxos_ray.machines.replica.replica import Replica
 from tests.machines.actors.group import WALL_MS
 from tests.machines.actors.methods.old_callers import for_level
 from tests.machines.shop import Shop

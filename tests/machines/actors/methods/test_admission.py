@@ -2,7 +2,6 @@
 
 import pytest
 
-from paxos_ray.machines import LEVEL
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.limit_rows import LimitUse, PermitRow
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -19,6 +18,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 )
 from paxos_ray.machines.actors.schema.step_rows import ASK, ASKED, CLAIMED, SAVE, StepOrder
 from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.standard.rate_clock import ClockJump, RateClock
 from tests.machines.actors.methods.played import Run, handled_by
 

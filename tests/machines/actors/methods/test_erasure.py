@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines import Replica
 from paxos_ray.machines.actors.methods import erasure_methods
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
 from paxos_ray.machines.actors.schema.family_rows import Parent
@@ -16,6 +15,7 @@ from paxos_ray.machines.errors import ActorErased, UnknownMethod
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, with_key
 from paxos_ray.machines.replica import erasure
+from paxos_ray.machines.replica.replica import Replica
 from tests.machines.actors.group import KEY, NAME, SLOT, Store
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop

@@ -2,7 +2,6 @@
 
 import pytest
 
-from paxos_ray.machines import LEVEL, value_of
 from paxos_ray.machines.actors.runs.dependencies import RUN_HANDLE
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER, key_of_value
 from paxos_ray.machines.actors.schema.dependency_rows import (
@@ -30,8 +29,9 @@ from paxos_ray.machines.actors.schema.run_rows import (
     WAITING,
 )
 from paxos_ray.machines.actors.schema.search_rows import RunFilter
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.errors import InvalidArguments, WrongRunState
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import LEVEL, Feature
 from tests.machines.actors.methods.played import Run
 
 

@@ -9,7 +9,6 @@ from uuid import UUID
 
 import pytest
 
-from paxos_ray.machines import LEVEL, Replica, value_of
 from paxos_ray.machines.actors.runs import expiry, old_output, signal_keys, timer_runs
 from paxos_ray.machines.actors.schema import rows
 from paxos_ray.machines.actors.schema.answers import retention_in
@@ -38,6 +37,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunVersion,
 )
 from paxos_ray.machines.actors.schema.search_rows import RunFilter
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.errors import (
     IdempotencyConflict,
     IslandFull,
@@ -46,8 +46,9 @@ from paxos_ray.machines.errors import (
     UnknownRun,
     WrongRunState,
 )
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.operations import with_key
+from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.stored.tables import StoredTables
 from tests.machines.actors.methods.played import Run, handled_by
 from tests.simulator.world.state_file import SimulatedStateFile

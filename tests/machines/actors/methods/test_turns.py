@@ -2,13 +2,13 @@
 
 import pytest
 
-from paxos_ray.machines import value_of
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER, Receipt
 from paxos_ray.machines.actors.schema.retention_rows import DEFAULT_KEEP_S
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, DEAD, HANDLED
 from paxos_ray.machines.actors.schema.run_rows import RESUME_RUN, RUNNING, WAITING
 from paxos_ray.machines.actors.schema.step_rows import ASK, StepOrder
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import REGISTRY
 from tests.machines.actors.methods.played import Run, restored

@@ -4,7 +4,6 @@ from contextlib import nullcontext
 
 import pytest
 
-from paxos_ray.machines import value_of
 from paxos_ray.machines.actors.schema.answers import LoadedActor
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -19,6 +18,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     WAITING,
     RunVersion,
 )
+from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.errors import AlreadyDeployed, UnknownMethod, UnknownObject, WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY

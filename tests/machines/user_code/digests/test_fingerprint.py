@@ -9,8 +9,10 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines import LEVEL, encode_raise, value_of
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.level import LEVEL
+from paxos_ray.machines.operations import encode_raise
 from paxos_ray.machines.user_code.by_value import pack
 from paxos_ray.machines.user_code.digests.fingerprint import base_of, fingerprint
 from tests.machines.programs import program
