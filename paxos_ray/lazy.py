@@ -1,39 +1,35 @@
 """Lazy exports: a package imports each of its public names on first use.
 
 Most programs need only a few modules, and every import slows the startup of a Ray worker. A lazy
-`__init__` therefore declares each name twice: as an import under `if TYPE_CHECKING`, for type
-checkers, editors and the API reference, and in the table that it passes to `export`.
-tests/test_exports.py checks that the two agree.
+`__init__` therefore has its imports under `if TYPE_CHECKING`, where type checkers, editors and the
+API reference read them, and so does `export`. Each import has one name and a full module name.
 
 Type checkers never see the package's `__getattr__`, so they report misspelled names.
 """
 
+import sys
 import time
-from collections.abc import Mapping
 from importlib import import_module
-from types import BuiltinFunctionType
+from types import BuiltinFunctionType, CodeType
 from typing import Any
 
 
-def export(
-    namespace: dict[str, Any], exports: Mapping[str, list[str]], requires: str | None = None
-) -> None:
-    """Define a package's `__all__`, `__getattr__` and `__dir__`.
+def export(namespace: dict[str, Any], requires: str | None = None) -> None:
+    """Define the calling package's `__all__`, `__getattr__` and `__dir__`.
 
     Args:
         namespace: The package's `globals()`.
-        exports: The exported names, by module. Module names are relative to the package.
         requires: A module to import before any of the names.
     """
     package = namespace["__name__"]
-    modules = {name: module for module, names in exports.items() for name in names}
+    modules = _imports_in(sys._getframe(1).f_code, package)  # noqa: SLF001
 
     def load(name: str) -> Any:
         if name not in modules:
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
         if requires is not None:
             import_module(requires)
-        namespace[name] = getattr(import_module(f"{package}.{modules[name]}"), name)
+        namespace[name] = getattr(import_module(modules[name]), name)
         return namespace[name]
 
     def list_names() -> list[str]:
@@ -44,3 +40,19 @@ def export(
         return sorted({*namespace, *modules})
 
     namespace.update(__all__=sorted(modules), __getattr__=load, __dir__=list_names)
+
+
+def _imports_in(code: CodeType, package: str) -> dict[str, str]:
+    """Return the module of each name that `code` imports from a module of `package`.
+
+    The source may not be installed, and `dis` would slow down startup. Compiled code lists its
+    names in order of appearance, and has a constant with the names of each import.
+    """
+    imported = set(code.co_consts)
+    modules, module = {}, None
+    for name in code.co_names:
+        if name.startswith(f"{package}."):
+            module = name
+        elif module is not None and (name,) in imported:
+            modules[name] = module
+    return modules

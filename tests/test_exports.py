@@ -16,7 +16,7 @@ LAZY_PACKAGES = ["paxos_ray", "paxos_ray.core", "paxos_ray.handles"]
 
 
 @pytest.mark.parametrize("name", LAZY_PACKAGES)
-def test_the_table_matches_the_imports_for_type_checkers(name):
+def test_the_exports_are_the_imports_for_type_checkers(name):
     package = import_module(name)
     source = Path(package.__file__).read_text()
     declared = {
@@ -27,11 +27,8 @@ def test_the_table_matches_the_imports_for_type_checkers(name):
         if alias.asname == alias.name
     }
     assert package.__all__ == sorted(declared)
-    assert declared == {
-        exported: f"{name}.{module}"
-        for module, names in package._EXPORTS.items()
-        for exported in names
-    }
+    for exported, module in declared.items():
+        assert getattr(package, exported) is getattr(import_module(module), exported)
 
 
 @pytest.mark.parametrize("name", LAZY_PACKAGES)

@@ -10,7 +10,7 @@ from paxos_ray.core.promise import Ballot as Ballot
 from paxos_ray.core.promise import Position as Position
 from paxos_ray.core.promise import Promise as Promise
 
-if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
+if TYPE_CHECKING:  # `lazy.export` reads these imports
     from paxos_ray.core.government import Citizen as Citizen
     from paxos_ray.core.government import Government as Government
     from paxos_ray.core.legislator import Legislator as Legislator
@@ -23,12 +23,4 @@ if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
     from paxos_ray.core.messages import Reply as Reply
     from paxos_ray.core.messages import Request as Request
 
-_EXPORTS = {
-    "government": ["Citizen", "Government"],
-    "legislator": ["Legislator"],
-    "log": ["Entry"],
-    "messages": ["Envelope", "Kept", "Outcome", "Pulse", "Receipt", "Reply", "Request"],
-    "promise": ["Ballot", "Position", "Promise"],
-}
-
-lazy.export(globals(), _EXPORTS)
+lazy.export(globals())

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from paxos_ray import lazy
 
-if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
+if TYPE_CHECKING:  # `lazy.export` reads these imports
     from paxos_ray.handles.barrier import Barrier as Barrier
     from paxos_ray.handles.determinism import warn_if_not_deterministic as warn_if_not_deterministic
     from paxos_ray.handles.election import Election as Election
@@ -26,21 +26,4 @@ if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
     from paxos_ray.handles.set import Set as Set
     from paxos_ray.handles.shares import Share as Share
 
-_EXPORTS = {
-    "barrier": ["Barrier"],
-    "determinism": ["warn_if_not_deterministic"],
-    "election": ["Election"],
-    "large_map": ["LargeMap"],
-    "list": ["List"],
-    "locks": ["Lock", "Semaphore"],
-    "map": ["Map"],
-    "objects": ["Handle", "deploy", "find", "list_objects", "retire", "upgrade"],
-    "queue": ["Queue"],
-    "retiring": ["retire_any"],
-    "rate_limiter": ["RateLimiter"],
-    "sequence": ["Sequence"],
-    "set": ["Set"],
-    "shares": ["Share"],
-}
-
-lazy.export(globals(), _EXPORTS)
+lazy.export(globals())
