@@ -79,7 +79,7 @@ SUBPACKAGES = {
 DURABLE = (
     # the data that callers, hosts and the store share, and what programs see of it
     "unstored",
-    *("data", "previews", "transient", "hosted", "limits", "activity", "status", "inspection"),
+    *("data", "transient", "hosted", "limits", "activity", "status", "inspection"),
     "tenant_key",
     # the two sides of the protocol
     *("calling", "collections", "code", "source", "states", "workflows", "host"),
@@ -92,7 +92,8 @@ DURABLE = (
 )
 
 # The same for the store of durable actors.
-STORE = ("schema", "holdings", "tables", "turns", "limits", "runs", "methods", "store")
+STORE = ("schema", "holdings", "tables", "turns", "permits", "admission", "runs")
+STORE += ("methods", "store")
 STORE += ("calls", "starts")  # for its callers
 
 # The same for the simulator in `tests`.

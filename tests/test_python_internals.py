@@ -34,8 +34,8 @@ from paxos_ray import NestedCall
 from paxos_ray.durable.code.ray_ids import RayIds
 from paxos_ray.durable.data.values import plain_pickle
 from paxos_ray.durable.inspection import load_without_code
-from paxos_ray.durable.runtime.event_loops.turn_loop import _TurnLoop
-from paxos_ray.durable.runtime.steps.awaited_references import report_cancelled_waits
+from paxos_ray.durable.runtime.event_loops import _TurnLoop
+from paxos_ray.durable.runtime.steps.step_loop import report_cancelled_waits
 from paxos_ray.durable.states.class_table import ClassTable
 from paxos_ray.durable.states.state_pickling import StateLoader, named_functions, reduce_slotted
 from paxos_ray.durable.workflows.futures import RunTask

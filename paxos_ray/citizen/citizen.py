@@ -38,8 +38,7 @@ from paxos_ray.core.messages import THROTTLED, Outcome, Receipt, Reply
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.operations import encode_pass, encode_raise, encode_runs, encode_stored
 from paxos_ray.serving.applied_log import AppliedLog
-from paxos_ray.serving.leader_reads import LeaderReads, ReplicaAccess
-from paxos_ray.serving.queries import ReplicaQueries
+from paxos_ray.serving.reads import LeaderReads, ReplicaAccess, ReplicaQueries
 from paxos_ray.storage.disk_waits import MeanTime
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import VERSION, seal, unseal, version_of, write_version

@@ -1,7 +1,7 @@
 """Deletes the packs that a citizen's state has freed, without the usual grace period.
 
 An actor that rewrites its arrays can replace gigabytes within that period. A freed pack is never
-referenced again (see `machines.actors.turns.packs`), so only an earlier state can need it: one that
+referenced again (see `machines.actors.turns.items`), so only an earlier state can need it: one that
 this citizen might restart from, one that a backup is copying, or one that starts an archive. Packs
 that this module misses expire like any other large value.
 """

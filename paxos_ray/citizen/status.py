@@ -17,8 +17,7 @@ from paxos_ray.citizen.watchdog import POLL_INTERVAL_S, Watchdog
 from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.digest import digest
-from paxos_ray.serving.leader_reads import LeaderReads
-from paxos_ray.serving.queries import ReplicaQueries
+from paxos_ray.serving.reads import LeaderReads, ReplicaQueries
 from paxos_ray.storage.disk_space import measure_disk
 from paxos_ray.system.resources import free_memory_bytes, resident_bytes
 from paxos_ray.wire.reports import CitizenReport, InstallProgress, Introduction

@@ -19,8 +19,7 @@ from paxos_ray.client.steps import origin_of_task
 from paxos_ray.durable.activity import HostActivity, RunningTurn
 from paxos_ray.durable.calling.context_base import CallingContext, calling_step
 from paxos_ray.durable.calling.descriptions import about
-from paxos_ray.durable.calling.lazy_hosts import note_use
-from paxos_ray.durable.calling.port import call_store
+from paxos_ray.durable.calling.port import call_store, note_use
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
 from paxos_ray.durable.collections.stored_items import read_items
 from paxos_ray.durable.data.deployment_fields import Layouts

@@ -19,8 +19,8 @@ from paxos_ray.durable.calling.context_base import (
     CallingStep,
     context_id,
     id_of_call,
+    without_data,
 )
-from paxos_ray.durable.calling.erased_writes import without_data
 from paxos_ray.durable.data.cron import Cron, drifts
 from paxos_ray.durable.data.effects import Outgoing, TimerOrder
 from paxos_ray.durable.data.equal_schedules import EqualSchedules, StoredSchedules, has_one_pickle

@@ -51,17 +51,16 @@ from paxos_ray.durable.calling.large_values import (
     placeholder,
     refusal,
 )
-from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.method_options import NO_OPTIONS, ActorOptions, GivenOptions
-from paxos_ray.durable.calling.occupying_run import describe_occupying_run
-from paxos_ray.durable.calling.parked_calls import Gate
 from paxos_ray.durable.calling.pending_calls import Call
-from paxos_ray.durable.calling.shares import Owner
+from paxos_ray.durable.calling.port import lazy_hosts, note_use
+from paxos_ray.durable.calling.shares import Gate, Owner
 from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
 from paxos_ray.durable.calling.worker_reads import read_from_worker
 from paxos_ray.durable.data.protocol import MUST_EXIST, STOPPING, ActorName, Keyed
 from paxos_ray.durable.data.trace_headers import with_current_header, with_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
+from paxos_ray.durable.workflows.client.run_waits import describe_occupying_run
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.starting import RunStarter
 from paxos_ray.handles.call_options import with_keywords

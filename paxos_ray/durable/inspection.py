@@ -19,8 +19,7 @@ from paxos_ray.durable.data.buffer_index import split_index
 from paxos_ray.durable.data.cron import Cron
 from paxos_ray.durable.data.deployment_fields import HiddenFields, Layouts, layouts_of
 from paxos_ray.durable.data.later_fields import gains_fields
-from paxos_ray.durable.previews.shapes import frame_shape, is_frame
-from paxos_ray.durable.previews.summaries import summary_of
+from paxos_ray.durable.data.previews import frame_shape, is_frame, summary_of
 from paxos_ray.machines.actors.schema.answers import Inspection, ListedMessage, ListedTimer
 from paxos_ray.machines.actors.schema.cron_rows import unpack_times
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key

@@ -30,12 +30,10 @@ from paxos_ray.embedding.command_calls import (
 )
 from paxos_ray.embedding.hosts import EmbeddedHosts
 from paxos_ray.embedding.ownership import Ownership
-from paxos_ray.embedding.reloaders import is_reloader
-from paxos_ray.embedding.remote_sessions import RemoteSessions
-from paxos_ray.embedding.remote_watch import RemoteWatch
+from paxos_ray.embedding.remote_sessions import RemoteSessions, RemoteWatch
 from paxos_ray.embedding.server import EmbeddedServer
-from paxos_ray.lines.paced import PacedLine
-from paxos_ray.lines.server import LineServer, Respond
+from paxos_ray.embedding.unfit_processes import is_reloader
+from paxos_ray.lines.server import LineServer, PacedLine, Respond
 from paxos_ray.local.server import Done, outcome_of
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.retry import Deadline, spawn

@@ -1,10 +1,11 @@
 """Implements `embed` and tracks the islands embedded in this process."""
 
-# ruff: noqa: SLF001 - the handle's private members are for this module
-
 import threading
+
+# ruff: noqa: SLF001 - the handle's private members are for this module
 import warnings
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -12,16 +13,16 @@ from typing import TYPE_CHECKING, Literal
 
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.client.live_iterator import LONG_S, seconds_of
+from paxos_ray.client.progress import display
 from paxos_ray.client.steps import DefaultLimit
 from paxos_ray.core.position import Position
 from paxos_ray.embedding import folder, opening
 from paxos_ray.embedding.found_island import island_for_stored_code
-from paxos_ray.embedding.green_threads import reject_gevent
 from paxos_ray.embedding.island import EmbeddedIsland
 from paxos_ray.embedding.ownership import DefaultDeadline
 from paxos_ray.embedding.program import stop_with_program
 from paxos_ray.embedding.running import RunningIsland
-from paxos_ray.embedding.slow_start import shown_if_slow
+from paxos_ray.embedding.unfit_processes import reject_gevent
 from paxos_ray.handles.island_objects import check_quota_bytes
 from paxos_ray.island.archives.access import archive_of, parse_restore_options, parse_retention
 from paxos_ray.island.island import Island, embedded_islands
@@ -51,6 +52,11 @@ _OWNER_TIMEOUT_S = DefaultLimit(5.0)
 
 _islands: dict[str, EmbeddedIsland] = {}
 _lock = module_lock(globals(), "_lock", threading.RLock)
+
+DELAY_S = 1.0
+"""How long a start must take to count as slow."""
+
+_REFRESH_INTERVAL_S = 0.1
 
 
 def embed(
@@ -370,3 +376,41 @@ def _apply_hold(island: EmbeddedIsland, restore: Restore, hold: bool | None) -> 
             TimersPending,
             stacklevel=3,
         )
+
+
+class Abandoned(Exception):
+    """The caller stopped waiting for the island to start, for example after Ctrl-C."""
+
+
+@contextmanager
+def shown_if_slow(task: str, show: bool | None) -> Iterator[Callable[[str], None]]:
+    """Show progress like `display`, but only after `DELAY_S`.
+
+    A fast start prints nothing and avoids importing the display code.
+
+    After the block exits, the yielded function raises `Abandoned` to abort the reporting thread's
+    work.
+    """
+    ended = threading.Event()
+    latest = "opening its files"
+
+    def report(text: str) -> None:
+        nonlocal latest
+        if ended.is_set():
+            raise Abandoned
+        latest = text
+
+    def run() -> None:
+        if not ended.wait(DELAY_S):
+            with display(task, show) as update:
+                update(latest)
+                while not ended.wait(_REFRESH_INTERVAL_S):
+                    update(latest)
+
+    thread = threading.Thread(target=run, name="paxos_ray progress", daemon=True)
+    thread.start()
+    try:
+        yield report
+    finally:
+        ended.set()
+        thread.join()

@@ -18,7 +18,8 @@ WRITE_STAGED = "write_staged"
 
 
 def lane_of(request: Request) -> tuple[str, str | None] | None:
-    """Return the lane in which a request and its response keep their order. See `lines.parts`.
+    """Return the lane in which a request and its response keep their order. See
+    `lines.gateway_protocol`.
 
     A write has none. It is sent immediately, and its response waits for no other.
     """

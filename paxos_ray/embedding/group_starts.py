@@ -16,7 +16,7 @@ from traceback import walk_stack
 from typing import Final
 
 from paxos_ray.durable.code.program_hosts import describe_missing
-from paxos_ray.embedding.reloaders import is_reloader
+from paxos_ray.embedding.unfit_processes import is_reloader
 from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.system import real_time

@@ -11,17 +11,16 @@ from typing import TYPE_CHECKING, NamedTuple, override
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.steps import is_in_step
-from paxos_ray.durable.calling.lazy_hosts import lazy_hosts
+from paxos_ray.durable.calling.port import lazy_hosts
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.runtime.program_stop import program_stops
 from paxos_ray.embedding.command_calls import Stage
-from paxos_ray.embedding.edit_checks import EditChecks
+from paxos_ray.embedding.edit_checks import EditChecks, RepeatedChecks
 from paxos_ray.embedding.group_starts import GroupStarts, Use
 from paxos_ray.embedding.ray_use import HostsWithRay
-from paxos_ray.embedding.reloaders import may_become_reloader
-from paxos_ray.embedding.repeated_checks import RepeatedChecks
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.embedding.step_threads import StepThreads
+from paxos_ray.embedding.unfit_processes import may_become_reloader
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.context import current_context

@@ -23,7 +23,7 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.embedding import owner_socket
 from paxos_ray.embedding.command_calls import MAKE_WAY
 from paxos_ray.embedding.owner_record import Owner, read_owner, this_process, write_owner
-from paxos_ray.embedding.reloaders import imports_main_again
+from paxos_ray.embedding.unfit_processes import imports_main_again
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.directory import LOCK
 from paxos_ray.storage.locations import make_directory

@@ -1,19 +1,26 @@
-"""Ties embedded islands to their program's lifecycle: exit, signals and forks."""
+"""Ties embedded islands to their program's lifecycle: exit, signals and forks.
+
+While Python exits, this module also completes the islands' archives.
+"""
 
 import atexit
 import signal
 import sys
 import threading
 import weakref
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
 from importlib import import_module
+from typing import Any
 
 from paxos_ray.client import program_end, program_waits
 from paxos_ray.client.child_exit import program_threads
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.runtime import program_stop
-from paxos_ray.embedding import archive_exit, shutdown, signals
+from paxos_ray.embedding import shutdown, signals
 from paxos_ray.embedding.running import RunningIsland, live_islands
+from paxos_ray.local.server import outcome_of, settle
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.database import keep_inherited, keep_open_at_exit
 from paxos_ray.system import is_interactive, real_time
@@ -31,6 +38,11 @@ _WAIT_INTERVAL_S = 0.1
 _latest_notice = object()
 _hold = Deadline(0)
 _parents_islands: list[RunningIsland] = []  # so that their finalizers do not run in a forked child
+
+ARCHIVE_TIMEOUT_S = 20.0
+"""How long archives may delay their program's exit."""
+
+_LOOP_STOP_S = 1.0
 
 
 def stop_with_program(island: RunningIsland) -> None:
@@ -77,7 +89,7 @@ def _archived_islands() -> list[RunningIsland]:
 
 def _on_worker_exit() -> None:
     _note_ending()
-    archive_exit.flush_archives(_archived_islands())
+    flush_archives(_archived_islands())
 
 
 def _has_grace_period() -> bool:
@@ -148,7 +160,7 @@ def _executor_threads() -> set[threading.Thread]:
 def _on_main_thread_exit() -> None:
     """Start shutdown while executors accept work, before exit handlers close clients."""
     if _archived_islands():
-        archive_exit.keep_stores_usable()
+        keep_stores_usable()
     with suppress(KeyboardInterrupt):
         signals.await_delayed_signal()
         if program_threads() <= _executor_threads():
@@ -182,7 +194,7 @@ def _stop_from_handler() -> None:
             has_stopped.set()
 
     threading.Thread(target=stop, name="paxos_ray stop", daemon=True).start()
-    archive_s = archive_exit.TIMEOUT_S if _archived_islands() else 0.0
+    archive_s = ARCHIVE_TIMEOUT_S if _archived_islands() else 0.0
     scrub_s = SCRUB_TIMEOUT_S if _unscrubbed_islands() else 0.0
     deadline = Deadline(EXIT_TIMEOUT_S + shutdown.FLUSH_TIMEOUT_S + archive_s + scrub_s)
     while not (has_stopped.is_set() or deadline.expired):
@@ -199,7 +211,7 @@ def _stop_all() -> None:
     if not live_islands:
         return
     islands = _started_islands()
-    with suppress(KeyboardInterrupt), archive_exit.stores_running():  # another Ctrl-C ends it
+    with suppress(KeyboardInterrupt), stores_running():  # another Ctrl-C ends it
         finish_running_work()
         deadline = Deadline(EXIT_TIMEOUT_S)
         for island in islands:
@@ -208,7 +220,7 @@ def _stop_all() -> None:
         for island in islands:
             island.stop(deadline.left_s())
         scrub_deadline = Deadline(SCRUB_TIMEOUT_S)
-        archive_exit.await_archives(_archived_islands())
+        await_archives(_archived_islands())
         for island in _unscrubbed_islands():
             island.thread.join(scrub_deadline.left_s())
     if live_islands:  # their threads may be in the middle of a write
@@ -225,6 +237,77 @@ def _leave_to_parent() -> None:
     _parents_islands.extend(islands)
     for island in islands:
         island.orphan()
+
+
+class _LateExecutor(ThreadPoolExecutor):
+    """Accepts work after Python has shut down all thread pools. asyncio requires this base."""
+
+    def submit[T](self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        future: Future[T] = Future()
+
+        def run() -> None:
+            settle(future, *outcome_of(lambda: function(*args, **kwargs)))
+
+        threading.Thread(target=run, name="paxos_ray store", daemon=True).start()
+        return future
+
+
+def keep_stores_usable() -> None:
+    """Keep object store clients working during exit. Call when the main thread exits.
+
+    s3fs and similar clients need an executor, for example to resolve host names, and Python is
+    about to shut theirs down.
+    """
+    if (asyn := sys.modules.get("fsspec.asyn")) is not None:
+        asyn.get_loop().set_default_executor(_LateExecutor())
+
+
+@contextmanager
+def stores_running() -> Iterator[None]:
+    """Run fsspec's event loop during a `with` block, if fsspec's exit handler has stopped it."""
+    asyn: Any = sys.modules.get("fsspec.asyn")
+    (former,) = getattr(asyn, "iothread", [None])
+    loop = None if former is None or former.is_alive() else asyn.get_loop()
+    with ExitStack() as cleanup:
+        # A program may close the loop, and one inherited through a fork claims to be running.
+        if loop is not None and not (loop.is_closed() or loop.is_running()):
+            thread = threading.Thread(target=loop.run_forever, name="paxos_ray stores", daemon=True)
+            thread.start()
+            asyn.iothread[0] = thread  # fsspec rejects blocking calls without one
+            cleanup.callback(thread.join, _LOOP_STOP_S)
+            cleanup.callback(loop.call_soon_threadsafe, loop.stop)
+        yield
+
+
+def flush_archives(islands: Sequence[RunningIsland]) -> None:
+    """Archive the writes so far, in a process that exits without stopping its islands."""
+    deadline = Deadline(ARCHIVE_TIMEOUT_S)
+    for island in islands:
+        if (archiver := island.server.citizen.archiver) is not None:
+            try:
+                _LateExecutor().submit(archiver.finish_or_warn).result(deadline.left_s())
+            except TimeoutError:
+                archiver.warn_incomplete(_timed_out())
+
+
+def await_archives(islands: Sequence[RunningIsland]) -> None:
+    """Wait until these stopping islands have completed their archives, or warn."""
+    deadline = Deadline(ARCHIVE_TIMEOUT_S)
+    why = _timed_out()
+    try:
+        for island in islands:
+            island.thread.join(deadline.left_s())
+    except KeyboardInterrupt:
+        why = "the upload was interrupted"
+    for island in islands:
+        archiver = island.server.citizen.archiver
+        if archiver is not None and not island.thread.join(0):
+            archiver.give_up()
+            archiver.warn_incomplete(why)
+
+
+def _timed_out() -> str:
+    return f"the upload did not finish within {ARCHIVE_TIMEOUT_S:g} s of the program's exit"
 
 
 program_end.hooks.append(_stop_all)

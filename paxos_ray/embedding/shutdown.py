@@ -1,5 +1,6 @@
 """Waiting and logging during an embedded island's shutdown and grace period."""
 
+import asyncio
 import logging
 import os
 import time
@@ -17,7 +18,6 @@ from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.runtime import program_stop
 from paxos_ray.durable.runtime.program_stop import ProgramStop
 from paxos_ray.embedding import signals
-from paxos_ray.embedding.web_requests import has_open_request
 from paxos_ray.local.server import outcome_of, settle
 from paxos_ray.retry import Deadline
 from paxos_ray.system import real_time
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from paxos_ray.durable.calling.pending_calls import PendingCalls
     from paxos_ray.durable.runtime.observability.failure_log import FailureLog
     from paxos_ray.durable.runtime.stop_guard import StopGuard
-
 
 log = logging.getLogger("paxos_ray")
 
@@ -311,3 +310,25 @@ def _count(number: int, noun: str) -> str:
 
 def _listed(names: list[str]) -> str:
     return ", ".join(sorted(names)[:_MAX_LISTED]) + (", ..." if len(names) > _MAX_LISTED else "")
+
+
+def has_open_request(loop: asyncio.AbstractEventLoop) -> bool:
+    """Return whether a task in this loop is serving a request. Can be called from any thread.
+
+    Detects whether a web server is still finishing its requests.
+
+    A stopping server closes its application's clients only after the last request, so until then, a
+    step's failure is genuine. ASGI offers no way to ask, but every request awaits a coroutine that
+    has the request's `scope`. If this finds none, failures are merely held for longer.
+    """
+    return any(_serves_request(task.get_coro()) for task in asyncio.all_tasks(loop))
+
+
+def _serves_request(coroutine: Any) -> bool:
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        if "scope" in frame.f_code.co_varnames + frame.f_code.co_cellvars:
+            scope = frame.f_locals.get("scope")
+            if isinstance(scope, dict) and scope.get("type") in ("http", "websocket"):
+                return True
+        coroutine = coroutine.cr_await
+    return False

@@ -21,13 +21,12 @@ from paxos_ray.lines.gateway_protocol import (
     RECEPTION,
     VERSION,
     Greeting,
+    PartedFrames,
     Reception,
     Verdict,
 )
 from paxos_ray.lines.handshake import HELLO_BYTES, Handshake
-from paxos_ray.lines.paced import PacedLine
-from paxos_ray.lines.parts import PartedFrames
-from paxos_ray.lines.server import LineMethod, LineServer, Respond
+from paxos_ray.lines.server import LineMethod, LineServer, PacedLine, Respond
 from paxos_ray.local.server import Done, outcome_of
 from paxos_ray.retry import spawn
 from paxos_ray.wire import calls, requests

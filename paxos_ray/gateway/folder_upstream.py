@@ -26,13 +26,13 @@ from paxos_ray.gateway.upstream import Channel, Upstream
 from paxos_ray.lines.line import Done as LineDone
 from paxos_ray.lines.line import Line
 from paxos_ray.local.server import Done
-from paxos_ray.remote_clients.folder_proxy import no_worker_message, older_worker_message
-from paxos_ray.remote_clients.island_proxy import on_response
-from paxos_ray.remote_clients.worker_silence import (
+from paxos_ray.remote_clients.attached_proxy import (
     UNRESPONSIVE_S,
     follow_silence,
     unresponsive_message,
 )
+from paxos_ray.remote_clients.folder_proxy import no_worker_message, older_worker_message
+from paxos_ray.remote_clients.island_proxy import on_response
 from paxos_ray.wire import calls
 from paxos_ray.wire.calls import Receiver, Routes
 from paxos_ray.wire.errors import NotAdmitted, StorageError, WrongSecret

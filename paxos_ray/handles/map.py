@@ -5,8 +5,7 @@ from typing import Any
 
 from paxos_ray.handles.local_copy import LocalCopy
 from paxos_ray.handles.map_methods import Get, MapIncrement, Transaction
-from paxos_ray.handles.scan import scan_pages
-from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject
+from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject, scan_pages
 from paxos_ray.machines.standard.map import Map as Machine
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names

@@ -1,8 +1,15 @@
-"""A bound method with additional call forms, such as `start` and `start.remote`."""
+"""Finds a method's name, and gives a bound method more call forms, such as `start.remote`."""
 
 from collections.abc import Callable
-from types import MethodType
+from functools import lru_cache
+from inspect import getattr_static
+from types import FunctionType, MethodType
 from typing import Any, overload
+
+from paxos_ray.machines.classes.running_method import in_replicated_method
+from paxos_ray.wire.errors import InvalidArgument
+
+_ADVICE = "call the method on the handle, or through paxos_ray.typed"
 
 
 class MethodObject:
@@ -57,3 +64,72 @@ def plain_method(value: object) -> object:
     """Unwrap a `MethodObject` to its bound method. Other values are returned unchanged."""
     is_method = issubclass(type(value), MethodObject)  # a user's `__class__` may raise
     return value._plain if is_method else value  # type: ignore[attr-defined]  # noqa: SLF001
+
+
+def name_of(method: Any, class_name: Callable[[], str]) -> str:
+    """Return the name to use for calling `method`, which must have a `__name__`.
+
+    A function's `__name__` can name a different method if the function is an alias or has a
+    decorator that omits `functools.wraps`. Neither a handle nor a function has a reference to the
+    class, so this function searches all classes in the process, once per function.
+
+    `class_name` returns the deployed class's name and is called only for an alias. Raises
+    `InvalidArgument`.
+    """
+    function = method.__func__ if type(method) is MethodType else method
+    # Each citizen's process has different classes, so a replicated method must not search them.
+    if type(function) is not FunctionType or in_replicated_method():
+        return str(method.__name__)
+    names = _public_names(function)
+    if len(names) == 1:
+        return names[0]
+    if names:
+        return _choose_alias(function, class_name())
+    scope, _, _ = function.__qualname__.rpartition(".")
+    if not scope or scope.endswith("<locals>"):
+        raise InvalidArgument(
+            f"{function.__qualname__} is not a public method of a class: {_ADVICE}"
+        )
+    return function.__name__  # defined in a class, so it is either private or a pickled copy
+
+
+@lru_cache(maxsize=1024)
+def _public_names(function: FunctionType) -> tuple[str, ...]:
+    """Return the function's public names in all classes, with its own name first."""
+    names = {
+        name
+        for cls in _all_classes()
+        for name, member in vars(cls).copy().items()  # other threads may change the class
+        if member is function and not name.startswith("_")
+    }
+    return tuple(sorted(names, key=lambda name: (name != function.__name__, name)))
+
+
+@lru_cache(maxsize=1024)
+def _choose_alias(function: FunctionType, class_name: str) -> str:
+    """Pick one of the function's names, provided they are equivalent in the named class."""
+    names = _public_names(function)
+    chosen = names[0]
+    for cls in _all_classes():
+        if cls.__qualname__ != class_name:
+            continue
+        members = {name: member for name in names if (member := getattr_static(cls, name, None))}
+        if len(set(map(id, members.values()))) > 1:
+            raise InvalidArgument(
+                f"{function.__qualname__} can mean {' or '.join(members)}, which are different "
+                f"methods of {class_name}: {_ADVICE}"
+            )
+        chosen = next(iter(members), chosen)
+    return chosen
+
+
+def _all_classes() -> list[type]:
+    classes: list[type] = [object]
+    seen = set()  # holds IDs, since a metaclass can make its classes unhashable
+    for cls in classes:
+        subclasses: list[type] = type.__subclasses__(cls)
+        for subclass in subclasses:
+            if id(subclass) not in seen:
+                seen.add(id(subclass))
+                classes.append(subclass)
+    return classes

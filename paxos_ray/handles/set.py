@@ -5,8 +5,7 @@ from dataclasses import replace
 from typing import Any
 
 from paxos_ray.client.streams.event_buffer import Change
-from paxos_ray.handles.scan import scan_pages
-from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject
+from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject, scan_pages
 from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES
 from paxos_ray.machines.standard.set import Set as Machine
 from paxos_ray.machines.values.checks import Duration

@@ -51,12 +51,14 @@ if TYPE_CHECKING:
     from paxos_ray.handles.local_answer import LocalAnswer
     from paxos_ray.handles.value_type import ValueType
 
-
 _CHECK_TIMEOUT_S = 60.0
 
 _TIMEOUT_PARAMETER = inspect.Parameter(
     "timeout_s", inspect.Parameter.KEYWORD_ONLY, default=None, annotation="Duration | None"
 )
+
+type ReadPage[T] = Callable[[Any], tuple[list[T], Any]]
+"""Takes a cursor (initially None) and returns the entries and the next cursor (finally None)."""
 
 
 class StandardObject(Watchable, Identified):
@@ -395,3 +397,12 @@ def _awaiting_check(read: Response[Any]) -> Iterator[None]:
             return
         kind = NoQuorum if isinstance(error, NoQuorum) else TimedOut
         raise timed_out("the stored values were not read; the call was not made", kind) from error
+
+
+def scan_pages[T](read: ReadPage[T]) -> Iterator[T]:
+    """Yield the entries of all pages, reading each page when the previous one is exhausted."""
+    entries, cursor = read(None)
+    yield from entries
+    while cursor is not None:
+        entries, cursor = read(cursor)
+        yield from entries

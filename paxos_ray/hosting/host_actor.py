@@ -136,7 +136,7 @@ class Host:
         from paxos_ray.durable.calling.port import read_deployment
         from paxos_ray.durable.data.deployment_fields import required_variables_of, source_of
         from paxos_ray.durable.runtime.diagnostics.misuse import exit_actor
-        from paxos_ray.durable.runtime.event_loops.turn_loop import use_default_loop_policy
+        from paxos_ray.durable.runtime.event_loops import use_default_loop_policy
         from paxos_ray.durable.runtime.observability.log_records import show_attributes
         from paxos_ray.durable.runtime.observability.marked_output import mark_output
         from paxos_ray.durable.runtime.requests import host_handlers

@@ -24,12 +24,12 @@ from paxos_ray import system
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.tracing import untraced
 from paxos_ray.durable.workflows.processes import Process
-from paxos_ray.hosting.stranded_steps import StartWatch, StrandedSteps
 from paxos_ray.retry import Deadline
 from paxos_ray.system.files import keep_sockets_from_forks
 from paxos_ray.system.process_changes import Hold
-from paxos_ray.transport import placement_groups, ray_shutdown
+from paxos_ray.transport import ray_shutdown, tasks
 from paxos_ray.transport.killed_actors import await_exit
+from paxos_ray.transport.node_probes import is_node_silent
 from paxos_ray.transport.ray_calls import call_ray, find_named, names
 from paxos_ray.transport.ray_internals import (
     ActorRecord,
@@ -41,7 +41,7 @@ from paxos_ray.transport.starter import create_actor
 from paxos_ray.transport.worker_process import process_tree
 from paxos_ray.wire.environments import layered, with_exact_values
 from paxos_ray.wire.errors import InvalidArgument
-from paxos_ray.wire.labels import NODE_ID, checked_selector, selects
+from paxos_ray.wire.labels import NODE_ID, checked_selector, none_of, selects
 from paxos_ray.wire.settings import STEP, namespace
 from paxos_ray.wire.signing import Credentials
 
@@ -58,6 +58,78 @@ _SUBMISSION_S: Final = 30.0  # see `_RayProcess._was_never_submitted`
 _MAX_REASON_LENGTH: Final = 2_000
 _MARKS_PER_STEP: Final = 1 << 20
 _WORKER_ID_LENGTH: Final = 8
+
+CHECK_DELAYS_S = (2.0, 2.0, 4.0, 8.0, 16.0)
+"""The delays between checks of a pending process. They end, as thousands may wait for one GPU."""
+
+MAX_REMEMBERED = 10_000
+
+HasRoom = Callable[[ActorRecord, Collection[str]], bool]
+"""Returns whether such an actor could start now on a node other than the given ones."""
+
+
+class StrandedSteps:
+    """Remembers which nodes the next attempt of each stranded step must avoid."""
+
+    def __init__(self, has_room: HasRoom) -> None:
+        self.has_room = has_room
+        self._avoided: dict[str, list[str]] = {}  # keyed by the step's tag
+
+    def watch(self, tag: str) -> StartWatch:
+        """Begin watching the start of a step's next attempt."""
+        return StartWatch(self, tag, self._avoided.pop(tag, []))
+
+    def note(self, tag: str, nodes: list[str]) -> None:
+        """Have a step's next attempt avoid these nodes."""
+        self._avoided[tag] = nodes
+        if len(self._avoided) > MAX_REMEMBERED:  # a cancelled step has no next attempt
+            del self._avoided[next(iter(self._avoided))]
+
+
+class StartWatch:
+    """Moves a detached step that Ray is trying to start on a lost node.
+
+    Such a step would wait until Ray gives up on the node. Its process can be killed safely, because
+    an actor cannot call its own `run` method before Ray lists it as alive. A step that is already
+    running must wait for Ray instead: behind a network partition, its process may still be writing
+    files.
+
+    Watches one attempt's process until it has started. It must avoid the `avoided` nodes.
+    """
+
+    def __init__(self, steps: StrandedSteps, tag: str, avoided: list[str]) -> None:
+        self._steps = steps
+        self._tag = tag
+        self._avoided = avoided
+        self._delays_s = iter(CHECK_DELAYS_S)
+        self._next_check = Deadline(next(self._delays_s))
+
+    def selector(self) -> dict[str, str]:
+        """Return the label selector that keeps the process off the lost nodes."""
+        return {NODE_ID: none_of(self._avoided)} if self._avoided else {}
+
+    async def is_stranded(self, actor: Any) -> bool:
+        """Return whether the process is pending on a lost node, although another has capacity."""
+        if not self._next_check.expired:
+            return False
+        self._next_check = Deadline(next(self._delays_s, None))
+        try:
+            record = await actor_record(actor)
+            is_pinned = record.group is not None or (NODE_ID in record.labels and not self._avoided)
+            if not record.is_pending or is_pinned:
+                self._next_check = Deadline(None)
+                return False
+            avoided = [*self._avoided, record.node]
+            if not await is_node_silent(record.node):
+                return False
+            if not await in_thread(call_ray, self._steps.has_room, record, avoided):
+                return False
+            if not (await actor_record(actor)).is_pending:  # it started during the probe
+                return False
+        except RayError, KeyError, OSError:  # Ray's control service is down or has no record
+            return False
+        self._steps.note(self._tag, avoided)
+        return True
 
 
 class DetachedStep:
@@ -84,7 +156,7 @@ class DetachedStep:
 
     def _run(self) -> None:
         from paxos_ray.durable.runtime.detached.detached import AttemptProcess
-        from paxos_ray.durable.runtime.event_loops.turn_loop import use_default_loop_policy
+        from paxos_ray.durable.runtime.event_loops import use_default_loop_policy
         from paxos_ray.durable.runtime.observability.log_records import show_attributes
         from paxos_ray.transport.registry import connect
 
@@ -216,8 +288,8 @@ class _RayProcess:
             "lifetime": "detached",
             "get_if_exists": True,
         }
-        group = placement_groups.group_in(options)
-        if group and await placement_groups.is_removed(group):
+        group = tasks.placement_group_in(options)
+        if group and await tasks.is_removed(group):
             raise InvalidArgument(
                 f"the step's placement group {group.id.hex()} was removed: create another. A "
                 "group is also removed when the process that created it exits, unless it has "
@@ -292,7 +364,7 @@ class _RayProcess:
                 self._record = await actor_record(self._actor)
             except Exception:  # noqa: BLE001 - Ray's control service is down or has no record
                 return False
-        is_removed = placement_groups.is_removed if is_gone else placement_groups.poll_removed
+        is_removed = tasks.is_removed if is_gone else tasks.poll_removed
         return self._record.group is not None and await is_removed(self._record.group)
 
     async def _was_never_submitted(self) -> bool:

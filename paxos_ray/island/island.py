@@ -389,7 +389,7 @@ class Island(IslandActors):
             IslandShutDown: The island has been shut down.
             InvalidArgument: `timeout_s` is invalid.
         """
-        from paxos_ray.island.citizen_renewal import stop_replacing
+        from paxos_ray.island.process_renewal import stop_replacing
 
         timeout_s = seconds_of(timeout_s)
         return stop_replacing(self._control, timeout_s, Deadline(timeout_s))

@@ -21,9 +21,9 @@ from ray.exceptions import RayError
 
 from paxos_ray.client import blocking
 from paxos_ray.client.interfaces import CallFailed
-from paxos_ray.island.citizen_renewal import read_level, reissue_target
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, RETRY_DELAY_S, Control
 from paxos_ray.island.events import tell_coordinator
+from paxos_ray.island.process_renewal import read_level, reissue_target
 from paxos_ray.machines.level import LEVEL, OLDEST_SERVED
 from paxos_ray.machines.operations import REGISTRY, encode_pass
 from paxos_ray.retry import Deadline

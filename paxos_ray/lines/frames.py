@@ -23,7 +23,7 @@ The server appends the names of the callable methods, separated by spaces.
 """
 
 PART: Final = 5
-"""Bytes to append to the body of the next call or result with this number. See `parts`."""
+"""Bytes to append to the body of the next call or result with this number. See `PartedFrames`."""
 
 RECEIPT: Final = 6
 """Acknowledges the oldest unacknowledged `PART`. Only lines to a gateway use these two kinds."""

@@ -14,13 +14,13 @@ from paxos_ray.lines.gateway_protocol import (
     RECEPTION,
     VERSION,
     Greeting,
+    PartedFrames,
     Reception,
     Verdict,
     key_of,
     name_digest,
 )
 from paxos_ray.lines.line import Done, Line
-from paxos_ray.lines.parts import PartedFrames
 from paxos_ray.wire.addresses import Endpoint
 from paxos_ray.wire.errors import NotAdmitted, UnknownIsland, UpgradeNeeded, WrongSecret
 from paxos_ray.wire.signing import WHITESPACE_ADVICE, Credentials

@@ -1,13 +1,16 @@
 """The part of a client's connection that is the same for a folder and a gateway."""
 
+import asyncio
 import logging
+import pickle
 import time
 from abc import abstractmethod
 from collections.abc import Callable
 from math import inf
-from typing import Any, NamedTuple, override
+from typing import Any, Final, NamedTuple, override
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import set_outcome
 from paxos_ray.client.home import IslandId
 from paxos_ray.client.outages import Outage, has_given_up, outages
 from paxos_ray.durable.calling.caller import ActorCaller
@@ -15,7 +18,7 @@ from paxos_ray.durable.calling.descriptions import about_query, note_about
 from paxos_ray.durable.calling.port import ClientPort
 from paxos_ray.durable.calling.run_waiting import wake_run_waits
 from paxos_ray.embedding import owner_socket
-from paxos_ray.embedding.command_calls import ClientWelcome, Stage
+from paxos_ray.embedding.command_calls import CALL, ClientWelcome, Request, Stage
 from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.embedding.ray_use import LinkWithRay, register_connection
 from paxos_ray.lines.line import Line
@@ -24,9 +27,9 @@ from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.user_code.user_modules import worker_scripts
 from paxos_ray.remote_clients.island_proxy import IslandProxy
 from paxos_ray.remote_clients.remote_client import RemoteClient
-from paxos_ray.remote_clients.worker_silence import UNRESPONSIVE_S, unresponsive_message
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.system import real_time
+from paxos_ray.wire import calls
 from paxos_ray.wire.errors import IslandReplaced, NoQuorum, ProcessForked
 from paxos_ray.wire.signing import Credentials
 
@@ -39,6 +42,13 @@ A restart usually takes less time.
 """
 
 POLL_INTERVAL_S = 0.004
+
+CHECK_INTERVAL_S: Final = 0.5
+
+UNRESPONSIVE_S: Final = 2.0
+"""How long a worker can be silent before it counts as unreachable."""
+
+_PROBE: Final = pickle.dumps(tuple(Request.of(calls.adopt())))  # a no-op in every release
 
 
 class Target(NamedTuple):
@@ -248,3 +258,41 @@ class AttachedProxy(IslandProxy):
 
 def _no_quorum(outage: Outage) -> NoQuorum:
     return NoQuorum(f"{outage.description}. The call may still take effect")
+
+
+async def follow_silence(line: Line, report: Callable[[float], None], probes_idle: bool) -> None:
+    """Periodically report for how many seconds the worker has been silent, until `line` closes.
+
+    Notices that an embedded island's worker is frozen although its socket is still open.
+
+    The line is never closed for this. That would end the sessions of a folder's client, and a
+    worker that is merely busy would have to accept every connection and call again.
+
+    Other calls may be slow, so only silence after a probe counts. Checks are counted instead of
+    timed, so that a pause of this process counts only once.
+    """
+    probe: asyncio.Future[None] | None = None
+    silent_s = 0.0
+    while not (await asyncio.wait([line.closed], timeout=CHECK_INTERVAL_S))[0]:
+        is_silent = line.silent_s >= CHECK_INTERVAL_S / 2
+        if probe is not None and not probe.done():
+            silent_s = silent_s + CHECK_INTERVAL_S if is_silent else 0.0
+        else:
+            silent_s = 0.0
+            if is_silent or probes_idle:
+                probe = _send_probe(line)
+        report(silent_s)
+
+
+def _send_probe(line: Line) -> asyncio.Future[None]:
+    answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    line.call(CALL, _PROBE, lambda *_: set_outcome(answered, None, None))
+    return answered
+
+
+def unresponsive_message(name: str, pid: int) -> str:
+    """Explain that the worker of the island with this name is silent."""
+    return (
+        f"the worker of island {name!r} is not responding: check whether process {pid} is "
+        "suspended or overloaded"
+    )

@@ -12,9 +12,13 @@ from paxos_ray.embedding.owner_finder import RESPONSE_TIMEOUT_S, OwnerFinder, in
 from paxos_ray.embedding.owner_record import PROTOCOL, Owner
 from paxos_ray.embedding.owner_socket import Address
 from paxos_ray.lines.line import Line
-from paxos_ray.remote_clients.attached_proxy import POLL_INTERVAL_S, AttachedProxy, Target
+from paxos_ray.remote_clients.attached_proxy import (
+    POLL_INTERVAL_S,
+    AttachedProxy,
+    Target,
+    follow_silence,
+)
 from paxos_ray.remote_clients.stored_folder import StoredFolder
-from paxos_ray.remote_clients.worker_silence import follow_silence
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.version import __version__

@@ -7,8 +7,8 @@ from paxos_ray.client.home import home
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.client.outages import outages
 from paxos_ray.durable.island_actors import HostIsland
-from paxos_ray.embedding.green_threads import reject_gevent
 from paxos_ray.embedding.single_node import SingleNodeIsland
+from paxos_ray.embedding.unfit_processes import reject_gevent
 from paxos_ray.island.names import check_name, directory_of
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.released_names import keep_names

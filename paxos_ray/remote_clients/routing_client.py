@@ -13,7 +13,7 @@ from typing import Any, Literal, cast, override
 from paxos_ray.client import child_exit, program_end
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandClient, IslandId, gateway_checks, home, home_client
-from paxos_ray.embedding.green_threads import reject_gevent
+from paxos_ray.embedding.unfit_processes import reject_gevent
 from paxos_ray.island.island import embedded_islands
 from paxos_ray.local.stand_ins import DEFAULT_NAME, stand_in_for, test_islands
 from paxos_ray.machines.classes.running_method import outside_workflow, refuse_nested_call

@@ -14,8 +14,7 @@ from typing import IO, Final
 
 from paxos_ray.machines.stored.changes import Ranges
 from paxos_ray.machines.stored.file import Row
-from paxos_ray.machines.stored.file_rows import HASH_BYTES
-from paxos_ray.machines.stored.key_bytes import key_to_bytes
+from paxos_ray.machines.stored.file_rows import HASH_BYTES, key_to_bytes
 from paxos_ray.machines.values.plain_pickle import dumps, loads
 from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.state_copy import CopyPart

@@ -17,7 +17,7 @@ import pytest
 import paxos_ray
 from paxos_ray import Actors, context, query, testing, transient
 from paxos_ray.durable import actors as actors_module
-from paxos_ray.durable.runtime.event_loops import actor_loops, loops
+from paxos_ray.durable.runtime import actor_loops, event_loops
 from paxos_ray.testing import LocalIsland
 from tests.durable import outside
 from tests.support.soon import until
@@ -566,7 +566,7 @@ def test_a_transient_attribute_needs_a_dict(island: LocalIsland) -> None:
 def test_a_limited_number_of_actors_keep_an_event_loop(
     island: LocalIsland, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos_ray.durable.runtime.event_loops.actor_loops.MAX_KEPT_LOOPS", 2)
+    monkeypatch.setattr("paxos_ray.durable.runtime.actor_loops.MAX_KEPT_LOOPS", 2)
     diaries = island.actors("diaries", Diary)
     before = open_files()
     for word in ("first", "second"):
@@ -575,7 +575,7 @@ def test_a_limited_number_of_actors_keep_an_event_loop(
 
 
 @pytest.mark.parametrize(
-    ("module", "function"), [(actor_loops, "discard"), (loops, "_cancel_tasks")]
+    ("module", "function"), [(actor_loops, "discard"), (event_loops, "_cancel_tasks")]
 )
 def test_a_dropped_transient_task_is_cancelled_before_it_is_collected(
     island: LocalIsland, monkeypatch: pytest.MonkeyPatch, module: Any, function: str

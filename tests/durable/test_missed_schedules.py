@@ -10,8 +10,7 @@ import pytest
 import paxos_ray
 from paxos_ray import ActorContext, context, query, workflow
 from paxos_ray.cli.commands.actor_output import inspection_lines
-from paxos_ray.durable.data.cron import Cron
-from paxos_ray.durable.data.missed_times import latest_times
+from paxos_ray.durable.data.cron import Cron, latest_times
 from paxos_ray.machines.actors.turns import mail
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.operations import encode_clock

@@ -8,7 +8,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import DurableList, context, step, workflow
-from paxos_ray.durable.host.idle_watch import IdleWatch
+from paxos_ray.durable.host.cache import IdleWatch
 from paxos_ray.durable.host.turns import turns
 from paxos_ray.handles.map import Map
 from paxos_ray.machines.actors.runs import expiry, idle_actors

@@ -12,7 +12,7 @@ import pytest
 import paxos_ray
 from paxos_ray import IslandHeld, NotStored, StorageError, TimersPending, ValuesMissing
 from paxos_ray.citizen.snapshots import chunks, sender, stream
-from paxos_ray.embedding import slow_start
+from paxos_ray.embedding import embed as embed_module
 from paxos_ray.storage.archives import writer as archive_writer
 from tests.island.ledgers import TINY, Ledgers, await_state_files
 from tests.support.backup_files import description_of
@@ -166,8 +166,8 @@ def test_an_interrupted_restore_is_no_island(embed, backup, tmp_path):
 
 def test_a_slow_restore_shows_its_progress(embed, backup, monkeypatch):
     shown = []
-    monkeypatch.setattr(slow_start, "DELAY_S", 0.0)
-    monkeypatch.setattr(slow_start, "display", lambda *_: nullcontext(shown.append))
+    monkeypatch.setattr(embed_module, "DELAY_S", 0.0)
+    monkeypatch.setattr(embed_module, "display", lambda *_: nullcontext(shown.append))
     monkeypatch.setattr(
         "paxos_ray.citizen.recovery.Recovery.finish_restore",
         lambda _: until(lambda: "storing the state" in shown),

@@ -12,7 +12,7 @@ from paxos_ray.citizen import value_store
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.coordinator.maintenance import health_events
 from paxos_ray.durable import activity
-from paxos_ray.embedding import event_history, maintenance, reports
+from paxos_ray.embedding import maintenance, reports
 from paxos_ray.island.samples import recent_samples
 from paxos_ray.storage.disk import Disk
 from tests.durable import outside
@@ -137,7 +137,7 @@ def test_a_start_after_a_crash_is_a_warning(embed, tmp_path):
 
 
 def test_only_the_latest_restarts_are_kept(embed, monkeypatch):
-    monkeypatch.setattr(event_history, "KEPT_RESTARTS", 2)
+    monkeypatch.setattr(maintenance, "KEPT_RESTARTS", 2)
     for _ in range(8):
         embed().shutdown()
     found = kinds(embed())

@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 import paxos_ray
-from paxos_ray.durable.deploy.default_hosts import default_hosts
+from paxos_ray.durable.deploy.settings import default_hosts
 from tests.gateway import own_island
 from tests.remote_clients.orders import Item, Order, OutOfStock
 from tests.remote_clients.shop import Shop

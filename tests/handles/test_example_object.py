@@ -6,7 +6,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.client.waiting_writes import target_of
-from paxos_ray.durable.calling.erased_writes import without_data
+from paxos_ray.durable.calling.context_base import without_data
 from paxos_ray.handles.grants import Grant
 from paxos_ray.handles.standard import ChangeMethod, StandardObject
 from paxos_ray.machines.replica.kinds import KINDS

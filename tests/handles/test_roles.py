@@ -3,7 +3,7 @@
 import pytest
 
 from paxos_ray.client.waiting_writes import target_of
-from paxos_ray.durable.calling.erased_writes import without_data
+from paxos_ray.durable.calling.context_base import without_data
 from paxos_ray.handles.grants import affects_grant
 from paxos_ray.handles.idempotency import (
     accepts_step_key,

@@ -12,9 +12,9 @@ from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
 import paxos_ray
 from paxos_ray import InvalidArgument, step, workflow
-from paxos_ray.transport.placement_groups import group_in
 from paxos_ray.transport.ray_calls import names
 from paxos_ray.transport.ray_internals import task_options, waiting_demands
+from paxos_ray.transport.tasks import placement_group_in
 from tests.support.soon import SOON_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")]
@@ -117,7 +117,9 @@ def test_a_later_host_notices_the_removal(island, jobs, start):
 def test_the_group_of_a_task_is_found_in_its_decorator(cluster):
     group = placement_group([{"missing": 1}])
     task = ray.remote(scheduling_strategy=PlacementGroupSchedulingStrategy(group))(work)
-    assert group_in(task_options(task.remote)) == group
-    assert group_in(task_options(task.options(scheduling_strategy="SPREAD").remote)) is None
+    assert placement_group_in(task_options(task.remote)) == group
+    assert (
+        placement_group_in(task_options(task.options(scheduling_strategy="SPREAD").remote)) is None
+    )
     assert not task_options(work)
     remove_placement_group(group)

@@ -5,8 +5,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from paxos_ray.hosting import stranded_steps
-from paxos_ray.hosting.stranded_steps import StrandedSteps
+from paxos_ray.hosting import step_actor
+from paxos_ray.hosting.step_actor import StrandedSteps
 from paxos_ray.transport.ray_internals import ActorRecord
 from paxos_ray.wire.labels import NODE_ID
 
@@ -28,9 +28,9 @@ RUNNING = PENDING._replace(is_pending=False)
 def test_only_a_step_that_has_not_started_and_fits_elsewhere_is_moved(
     records, has_room, is_moved, monkeypatch
 ):
-    monkeypatch.setattr(stranded_steps, "CHECK_DELAYS_S", (0.0,))
-    monkeypatch.setattr(stranded_steps, "actor_record", AsyncMock(side_effect=records))
-    monkeypatch.setattr(stranded_steps, "is_node_silent", AsyncMock(side_effect="lost".__eq__))
+    monkeypatch.setattr(step_actor, "CHECK_DELAYS_S", (0.0,))
+    monkeypatch.setattr(step_actor, "actor_record", AsyncMock(side_effect=records))
+    monkeypatch.setattr(step_actor, "is_node_silent", AsyncMock(side_effect="lost".__eq__))
     monkeypatch.setattr("ray.is_initialized", lambda: True)
     steps = StrandedSteps(lambda *_: has_room)
     watch = steps.watch("train")

@@ -12,7 +12,7 @@ import pytest
 import paxos_ray
 from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.durable.calling import descriptions
-from paxos_ray.machines.actors.runs import signal_keys
+from paxos_ray.machines.actors.runs import journals
 from tests.http.answers import JSON, KEY, ROPE, problem, start
 from tests.http.shop import SECRET, Line, Order
 from tests.support.soon import until
@@ -154,7 +154,7 @@ def test_a_key_outlasts_its_run_its_actor_and_its_code(web: Any, paxos_island: A
 def test_a_key_holds_in_a_run_with_very_many_signals(
     web: Any, orders: Any, paxos_island: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(signal_keys, "MAX_KEYS", 1)
+    monkeypatch.setattr(journals, "MAX_KEYS", 1)
     run = start(web, "approval")
     for key, days in (("a", 2), ("b", 0), ("a", 5), ("b", 0)):
         assert web.post(f"{run}/signals/go", headers={"Idempotency-Key": key}).status_code == 204

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from paxos_ray import Superseded
-from paxos_ray.island import citizen_renewal
+from paxos_ray.island import process_renewal
 from paxos_ray.island.control import Control
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.reports import Progress
@@ -29,7 +29,7 @@ def control_with(*progress: Progress) -> Mock:
 def test_a_request_to_renew_names_the_target_that_it_started_with() -> None:
     control = control_with(IDLE, RENEWING, replace(IDLE, target=NEXT_TARGET))
     with pytest.raises(Superseded):
-        citizen_renewal.replace_citizens(control, ("a",), SOON_S, Deadline(SOON_S), False)
+        process_renewal.replace_citizens(control, ("a",), SOON_S, Deadline(SOON_S), False)
     (request,) = control.ask.call_args_list
     assert request.args[0] == ("renew", (("a", IDLE.target.version),))
 
@@ -37,8 +37,8 @@ def test_a_request_to_renew_names_the_target_that_it_started_with() -> None:
 def test_a_stop_does_not_claim_success_after_another_renewal(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(citizen_renewal, "restart_coordinator", Mock())
-    monkeypatch.setattr(citizen_renewal, "tell_coordinator", Mock())
+    monkeypatch.setattr(process_renewal, "restart_coordinator", Mock())
+    monkeypatch.setattr(process_renewal, "tell_coordinator", Mock())
     later = (replace(progress, target=NEXT_TARGET) for progress in (RENEWING, IDLE))
     with pytest.raises(Superseded, match="has since started another renewal"):
-        citizen_renewal.stop_replacing(control_with(RENEWING, *later), SOON_S, Deadline(SOON_S))
+        process_renewal.stop_replacing(control_with(RENEWING, *later), SOON_S, Deadline(SOON_S))

@@ -1,6 +1,6 @@
 """The one-line summary of an island's progress towards its target."""
 
-from paxos_ray.island.progress import GROUP_FROM, summary
+from paxos_ray.island.control import GROUP_FROM, summary
 from paxos_ray.wire.reports import Progress
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.core.harness import government

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from paxos_ray.lines.frames import ANSWER, CALL, RECEIPT, frame, frame_head
-from paxos_ray.lines.parts import MIN_WINDOW_BYTES, PartedFrames
+from paxos_ray.lines.gateway_protocol import MIN_WINDOW_BYTES, PartedFrames
 from paxos_ray.system import real_time
 
 LARGE = os.urandom(40 * MIN_WINDOW_BYTES)

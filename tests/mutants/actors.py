@@ -5,12 +5,12 @@ import pytest
 from paxos_ray.durable.calling.host_calls import HostCalls
 from paxos_ray.durable.collections.owner import ActorCollections
 from paxos_ray.durable.collections.table import ItemTable
+from paxos_ray.durable.host import queries
 from paxos_ray.durable.host.actor_reads import ActorReads
 from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.callers import Callers
 from paxos_ray.durable.host.item_reads import ItemReads
 from paxos_ray.durable.host.placeholders import Placeholders
-from paxos_ray.durable.host.queries import queries_on_copies
 from paxos_ray.durable.host.schedules import Schedules
 from paxos_ray.durable.host.turns.outcomes import OutcomeRecorder
 from paxos_ray.durable.host.turns.turns import Turns
@@ -192,7 +192,7 @@ def cancelled_turn_counts(patch: pytest.MonkeyPatch) -> None:
 @mutant(QUERIES, ITEMS, run=actors)
 def concurrent_query_before_earlier_commits(patch: pytest.MonkeyPatch) -> None:
     """Confirmed queries: a query that runs concurrently with a turn exposes uncommitted state."""
-    plant(patch, queries_on_copies, "copy_of", "real.commit", "0")
+    plant(patch, queries, "copy_of", "real.commit", "0")
 
 
 @mutant(ITEMS, run=actors)

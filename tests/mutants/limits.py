@@ -7,9 +7,8 @@ from paxos_ray.durable.host.steps.permits import Permits
 from paxos_ray.durable.host.steps.step_queue import StepQueue
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.workflows.execution import Execution
-from paxos_ray.machines.actors.limits.admission import AdmissionQueue
-from paxos_ray.machines.actors.limits.permits import ActorPermits
-from paxos_ray.machines.actors.limits.requests import StepRequests
+from paxos_ray.machines.actors.admission import AdmissionQueue, StepRequests
+from paxos_ray.machines.actors.permits import ActorPermits
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.store import ActorStore

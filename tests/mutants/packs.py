@@ -5,8 +5,7 @@ import pytest
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.packing import Packer
 from paxos_ray.machines.actors.methods.commit_methods import CommitMethods
-from paxos_ray.machines.actors.turns.items import ActorItems
-from paxos_ray.machines.actors.turns.packs import ActorPacks
+from paxos_ray.machines.actors.turns.items import ActorItems, ActorPacks
 from tests.core.harness import plant
 from tests.mutants.mutant import mutant
 from tests.simulator.workloads.actor_collections import ITEMS

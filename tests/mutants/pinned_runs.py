@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos_ray.durable.host.runs.moving_runs import MovingRuns
+from paxos_ray.durable.host.runs.run_mail import MovingRuns
 from paxos_ray.durable.runtime.replay.version_choice import VersionChoice
 from paxos_ray.machines.actors.runs.versions import RunVersions
 from paxos_ray.machines.actors.turns.hosts import ActorHosts

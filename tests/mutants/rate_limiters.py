@@ -3,8 +3,7 @@
 import pytest
 
 from paxos_ray.machines.standard.rate_limiter import RateLimiter
-from paxos_ray.machines.standard.rate_quota import Quota
-from paxos_ray.machines.standard.rate_receipts import Settled
+from paxos_ray.machines.standard.rate_quota import Quota, Settled
 from tests.core.harness import plant
 from tests.mutants.mutant import mutant
 from tests.simulator.workloads.rate_schedule import BOUND, PAUSED, RateSchedule

@@ -5,8 +5,8 @@ import sys
 import pytest
 
 from paxos_ray.durable.runtime.activations import Activations
-from paxos_ray.machines.actors.runs.joins import RunJoins
 from paxos_ray.machines.actors.runs.open_requests import OpenRequests
+from paxos_ray.machines.actors.runs.records import RunJoins
 from paxos_ray.machines.actors.store import ActorStore
 from tests.core.harness import plant
 from tests.mutants.mutant import mutant

@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos_ray.durable.host.idle_watch import IdleWatch
+from paxos_ray.durable.host.cache import IdleWatch
 from paxos_ray.durable.host.runs.run_starts import RunStarts
 from paxos_ray.machines.actors.runs.dependencies import Dependencies
 from paxos_ray.machines.actors.runs.idle_actors import IdleActors

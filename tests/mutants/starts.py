@@ -2,8 +2,8 @@
 
 import pytest
 
-from paxos_ray.durable.host.runs import early_activations
-from paxos_ray.durable.host.runs.early_activations import EarlyActivations
+from paxos_ray.durable.host.runs import run_starts
+from paxos_ray.durable.host.runs.run_starts import EarlyActivations
 from paxos_ray.machines.actors.store import ActorStore
 from tests.core.harness import plant
 from tests.mutants.mutant import PROGRESS, mutant
@@ -50,7 +50,7 @@ def activation_follows_an_unconfirmed_start(patch: pytest.MonkeyPatch) -> None:
 @mutant(SENT, run=starts)
 def message_of_an_overruled_activation_leaves(patch: pytest.MonkeyPatch) -> None:
     """Confirmed starts: an activation that sends a message shares its start's commit."""
-    plant(patch, early_activations, "_is_only_a_row", "outcome.messages or ", "")
+    plant(patch, run_starts, "_is_only_a_row", "outcome.messages or ", "")
 
 
 @mutant(PROGRESS, run=starts)

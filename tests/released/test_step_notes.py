@@ -5,8 +5,12 @@ from pathlib import Path
 import pytest
 
 from paxos_ray import IdempotencyConflict
-from paxos_ray.durable.workflow_contexts.call_targets import CallId, CallTarget, Write
-from paxos_ray.durable.workflow_contexts.deleted_targets import DeletedTargets
+from paxos_ray.durable.workflow_contexts.call_targets import (
+    CallId,
+    CallTarget,
+    DeletedTargets,
+    Write,
+)
 from paxos_ray.durable.workflow_contexts.key_limit import KeyLimit
 from paxos_ray.durable.workflow_contexts.refused_calls import RefusedCalls
 from paxos_ray.durable.workflow_contexts.step_numbers import NumberedCall

@@ -13,8 +13,8 @@ from paxos_ray.machines.operations import encode_batch, encode_open
 from paxos_ray.machines.replica import long_answers, long_queries
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.replies import decode_replies
-from paxos_ray.serving import leader_reads as answers
-from paxos_ray.serving.leader_reads import LeaderReads, ReplicaAccess
+from paxos_ray.serving import reads as answers
+from paxos_ray.serving.reads import LeaderReads, ReplicaAccess
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.messages import READ, CallResult, ClientAnswer, RelayedCall

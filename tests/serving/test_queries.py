@@ -11,9 +11,8 @@ from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.machines.operations import encode_batch, encode_open
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.replies import decode_replies
-from paxos_ray.serving import leader_reads
-from paxos_ray.serving.leader_reads import ReplicaAccess
-from paxos_ray.serving.queries import QUERY_THREADS, ReplicaQueries
+from paxos_ray.serving import reads
+from paxos_ray.serving.reads import QUERY_THREADS, ReplicaAccess, ReplicaQueries
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.messages import QueryAnswer, ReplicaRoster, roster_of
 from tests.core.harness import government
@@ -116,7 +115,7 @@ def test_without_a_state_only_the_roster_is_returned() -> None:
 def test_a_batch_that_takes_too_long_gets_a_partial_response(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(leader_reads, "TIME_SLICE_S", -1.0)
+    monkeypatch.setattr(reads, "TIME_SLICE_S", -1.0)
     citizen = Place()
     citizen.increment()
     assert values(citizen.look(VALUE, VALUE, VALUE)) == [1], "but one is answered"

@@ -12,7 +12,7 @@ import pytest
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING, Entry
 from paxos_ray.core.messages import Register
 from paxos_ray.core.position import Ballot, Position
-from paxos_ray.machines.stored.key_bytes import key_to_bytes
+from paxos_ray.machines.stored.file_rows import key_to_bytes
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.storage import database, kept_log, page_sums, wal
 from paxos_ray.storage.applied import AppliedRecord, record_path

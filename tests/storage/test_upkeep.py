@@ -12,7 +12,7 @@ import apsw
 import pytest
 
 from paxos_ray.machines.stored import file_rows
-from paxos_ray.machines.stored.key_bytes import key_to_bytes
+from paxos_ray.machines.stored.file_rows import key_to_bytes
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.storage import (
     copy_totals,

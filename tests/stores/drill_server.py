@@ -15,7 +15,7 @@ from contextlib import suppress
 from multiprocessing.connection import Client
 
 import paxos_ray
-from paxos_ray.embedding import archive_exit
+from paxos_ray.embedding import program
 from paxos_ray.island.archives import access
 
 LARGE_VALUE_REPEATS = 10_000
@@ -101,7 +101,7 @@ async def preload():
 def main():
     """Fork a server for each address on stdin."""
     asyncio.run(preload())
-    access.START_TIMEOUT_S = archive_exit.TIMEOUT_S = TIMEOUT_S
+    access.START_TIMEOUT_S = program.ARCHIVE_TIMEOUT_S = TIMEOUT_S
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     for line in sys.stdin:
         if not os.fork():

@@ -52,8 +52,8 @@ HUNG_EXIT = """
 sold = start()
 while paxos_ray.attach("shop").status().archive.position is None:
     time.sleep(0.1)
-from paxos_ray.embedding import archive_exit
-archive_exit.TIMEOUT_S = 1
+from paxos_ray.embedding import program
+program.ARCHIVE_TIMEOUT_S = 1
 input("ready\\n")
 sold.increment()
 """

@@ -12,7 +12,7 @@ from paxos_ray.coordinator.relay import Relay
 from paxos_ray.embedding.reports import Reporter
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.hosting.host_actor import Host
-from paxos_ray.serving.queries import ReplicaQueries
+from paxos_ray.serving.reads import ReplicaQueries
 from paxos_ray.wire import calls, requests
 from paxos_ray.wire.calls import METHODS, Call, Receiver, Routes
 

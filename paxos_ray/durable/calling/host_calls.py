@@ -20,8 +20,7 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.response import Response
-from paxos_ray.durable.calling.call import Call
-from paxos_ray.durable.calling.streams import CallStream, KnownHost, without_call
+from paxos_ray.durable.calling.streams import Call, CallStream, KnownHost, without_call
 from paxos_ray.durable.data import pieces
 from paxos_ray.durable.data.pieces import (
     LARGE_ARGUMENTS,

@@ -1,4 +1,4 @@
-"""Reads the items that a page only points to. See `machines.actors.turns.packs`.
+"""Reads the items that a page only points to. See `machines.actors.turns.items`.
 
 The methods in this module block while they transfer data.
 """

@@ -15,14 +15,13 @@ message. It also posts copies of the calls, because the message outlives this pr
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.response import Response
-from paxos_ray.durable.calling.call import Call
 from paxos_ray.durable.calling.host_calls import HostCalls, Listener
-from paxos_ray.durable.calling.placeholders import kept_calls, posting
+from paxos_ray.durable.calling.streams import Call
 from paxos_ray.durable.data import pieces
 from paxos_ray.durable.data.protocol import (
     BARRIER,
@@ -36,9 +35,10 @@ from paxos_ray.durable.data.protocol import (
     Request,
     WireCall,
 )
-from paxos_ray.machines.actors.calls import Store, query_of
+from paxos_ray.machines.actors.calls import Change, Store, change_of, query_of
+from paxos_ray.machines.actors.runs.values import PLACEHOLDER as LARGE_VALUE
 from paxos_ray.machines.errors import MachineError, TurnCancelled
-from paxos_ray.machines.standard.backlog import BacklogCounts
+from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, BacklogCounts
 
 __all__ = ["Call", "PendingCalls"]
 
@@ -74,7 +74,7 @@ class PendingCalls:
         leave: Reports the weight and number of finished calls to the client's flow control.
         is_crowded: Returns whether the client has used half of its flow control capacity.
         park: Receives the calls that are waiting behind runs when `is_crowded` returns true. See
-            `parked_calls`.
+            `ParkedCalls`.
     """
 
     def __init__(
@@ -355,3 +355,45 @@ def _on_kept(call: Call, _: int, error: Exception | None) -> None:
 
 def _on_wire(number: int, call: Call) -> WireCall:
     return WireCall(number, call.key, call.method, call.payload, 0, call.keyed, call.origin)
+
+
+class Posting(NamedTuple):
+    """The `change` that adds a message, and the message's `size`."""
+
+    change: Change[int]
+    size: int
+
+
+def posting(group: str, key: str, placeholder: Placeholder) -> Posting:
+    """Build the message for a placeholder or a kept call.
+
+    Builds the messages that stand in for unanswered calls. See `durable.host.placeholders`.
+    """
+    payload = placeholder.pack()
+    size = len(payload)
+    return Posting(change_of(group, Store.deliver, key, BARRIER, payload, 0, size), size)
+
+
+def kept_calls(
+    group: str, caller: str, calls: Iterable[WireCall], backlog: BacklogCounts
+) -> dict[int, Posting]:
+    """Build the messages that store copies of these calls, indexed by call number.
+
+    Adds the messages to the counts in `backlog`. Returns no messages if they would bring the
+    group's backlog above half of its limit.
+    """
+    postings = {
+        call.number: posting(group, call.key, Placeholder(caller, call.number, call))
+        for call in calls
+        if call.method != BARRIER
+        # Large arguments are available only while their caller is alive.
+        and len(call.payload) <= pieces.MAX_WHOLE_BYTES
+        and not call.payload.startswith(LARGE_VALUE)
+    }
+    count = backlog["waiting"] + backlog["dead"] + len(postings)
+    size = backlog["bytes"] + sum(each.size for each in postings.values())
+    if 2 * count > backlog["max_waiting"] or 2 * size > MAX_WAITING_BYTES:
+        return {}
+    backlog["waiting"] += len(postings)
+    backlog["bytes"] = size
+    return postings

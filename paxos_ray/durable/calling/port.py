@@ -10,6 +10,7 @@ from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.flow_control import CALL_BYTES
+from paxos_ray.client.interfaces import Hosts
 from paxos_ray.client.response import Response
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.protocol import Done, Repeatable
@@ -22,6 +23,12 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.wire.errors import OutcomeUnknown, Overloaded, TimedOut
 
 _RETRY_DELAY_S = 0.1
+
+lazy_hosts: dict[Hosts, Callable[[str], None]] = {}
+"""Maps each embedded island's hosts to a callback that takes the name of a group in use.
+
+The callbacks are thread-safe and never block. Hot paths first check whether this dict is empty.
+"""
 
 
 def call_store[T](client: Client, call: StoreCall[T], limit_s: float | None) -> T:
@@ -123,3 +130,12 @@ class _Callback(Response[Any]):
 
     def set_error(self, error: Exception) -> None:
         self._then(None, error)
+
+
+def note_use(client: Client, group: str) -> None:
+    """Report that a group's hosts are needed.
+
+    Tells an embedded island which groups its process uses, so it can start their hosts lazily.
+    """
+    if lazy_hosts and (notify := lazy_hosts.get(client.link.hosts)) is not None:
+        notify(group)

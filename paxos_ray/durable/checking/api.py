@@ -9,8 +9,7 @@ from typing import Any, Final, cast
 from paxos_ray.client.progress import display
 from paxos_ray.durable.actors import Actors
 from paxos_ray.durable.checking.dry_runs import DryRuns
-from paxos_ray.durable.checking.stored_calls import StoredCall, stored_calls
-from paxos_ray.durable.checking.stored_runs import StoredRun, StoredRuns
+from paxos_ray.durable.checking.stored_runs import StoredCall, StoredRun, StoredRuns, stored_calls
 from paxos_ray.durable.code.migrations import GivenMigrations
 from paxos_ray.durable.data.deployment_fields import Deployed, group_arguments
 from paxos_ray.durable.deploy.plans import DeployRequest, planned

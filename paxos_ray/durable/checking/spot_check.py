@@ -17,8 +17,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.durable.actors import Actors
 from paxos_ray.durable.checking.api import CallProblem, Checker, RunCheck
 from paxos_ray.durable.checking.dry_runs import DryActivations, DryNotices, DryRuns
-from paxos_ray.durable.checking.stored_calls import stored_calls
-from paxos_ray.durable.checking.stored_runs import StoredRuns
+from paxos_ray.durable.checking.stored_runs import StoredRuns, stored_calls
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.protocol import NO_RESULT
 from paxos_ray.durable.host.slots import Turn

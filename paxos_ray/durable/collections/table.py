@@ -4,14 +4,13 @@ Between turns, items are kept only as pickles. A turn therefore has to compare o
 unpickled, and an item behaves the same whether or not its actor was reloaded.
 """
 
-from bisect import bisect_left
-from collections.abc import Callable, Iterable
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator
 from enum import Enum, auto
 from itertools import batched
 from typing import Any, Final, NamedTuple, Protocol
 
 from paxos_ray.durable.collections.keys_request import KeysRequest
-from paxos_ray.durable.collections.ranges import Ranges
 from paxos_ray.machines.actors.schema.item_rows import (
     END,
     ITEM_BYTES,
@@ -36,6 +35,48 @@ MAX_PAGE_BYTES: Final = 1 << 20
 KEYS_PER_READ: Final = 1_000
 
 _UNSTORED: Final = 0, b""  # placeholder `StoredItem` for a key added in this turn
+
+
+class Ranges:
+    """A sorted set of key ranges. Overlapping or adjacent ranges are merged."""
+
+    __slots__ = ("_bounds",)
+
+    def __init__(self) -> None:
+        self._bounds: list[str] = []  # starts at even indices, ends at odd ones
+
+    def __len__(self) -> int:
+        return len(self._bounds) // 2
+
+    def __iter__(self) -> Iterator[KeyRange]:
+        return zip(self._bounds[::2], self._bounds[1::2], strict=True)
+
+    def __contains__(self, key: str) -> bool:
+        return bisect_right(self._bounds, key) % 2 == 1
+
+    def add(self, start: str, end: str) -> None:
+        """Add the half-open range from `start` to `end`."""
+        if start >= end:
+            return
+        low = bisect_left(self._bounds, start)
+        high = bisect_right(self._bounds, end)
+        # An odd index means the new bound is in or next to a range, so keep that range's bound.
+        new_bounds = []
+        if low % 2 == 0:
+            new_bounds.append(start)
+        if high % 2 == 0:
+            new_bounds.append(end)
+        self._bounds[low:high] = new_bounds
+
+    def end_from(self, start: str) -> str:
+        """Return how far the ranges extend upward from `start` without a gap."""
+        index = bisect_right(self._bounds, start)
+        return self._bounds[index] if index % 2 else start
+
+    def start_below(self, end: str) -> str:
+        """Return how far the ranges extend downward from `end` without a gap."""
+        index = bisect_left(self._bounds, end)
+        return self._bounds[index - 1] if index % 2 else end
 
 
 class Expected(Enum):

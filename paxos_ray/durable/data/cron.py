@@ -1,14 +1,23 @@
-"""Host-side handling of cron expressions and time zones. The store's side is `cron_timers`."""
+"""Host-side handling of cron expressions and time zones. The store's side is `cron_timers`.
+
+Decides which missed times of a schedule still run.
+
+A schedule has at most one firing in progress, so catching up needs no queue. After each firing,
+`plan_next` picks the next time, which may be in the past. A firing can also become outdated while
+it waits for a host or for its actor, so `is_outdated` checks it again just before it runs.
+"""
 
 import re
 from collections import deque
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, tzinfo
+from itertools import islice, takewhile
 from typing import Final, NamedTuple, Self
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
 
+from paxos_ray.machines.actors.schema.cron_rows import MAX_SKIPPED
 from paxos_ray.machines.values.checks import integer, text
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -22,6 +31,9 @@ _SEARCHED_YEARS: Final = 50  # as in CronSim
 _LONGEST_STEPS: Final = (60, 24, 31, 12, 7)
 _UNTIL_SUNDAY: Final = re.compile(r"(MON|TUE|WED|THU|FRI|SAT|[1-6])-SUN", re.IGNORECASE)
 _FIELDS: Final = "minute, hour, day of the month, month and day of the week, as in '30 2 * * *'"
+
+MAX_LATENESS_MS: Final = 60_000
+"""With `catch_up=0`, a firing that is this late is skipped."""
 
 
 class Cron(NamedTuple):
@@ -171,3 +183,66 @@ def _load_zone(name: str) -> tzinfo:
             f"the time zone {name!r} is unknown on this host's node. Pass a name such as "
             "'Europe/Berlin'. If the name is correct, install the tzdata package on every node"
         ) from None
+
+
+class Plan(NamedTuple):
+    """A schedule's next time, and the most recent of the times skipped before it."""
+
+    next_ms: int
+    skipped_ms: tuple[int, ...] = ()
+
+
+def plan_next(cron: Cron, fired_ms: int | None, now_ms: int) -> Plan:
+    """Choose the next time after the firing for `fired_ms` (None if unknown)."""
+    if fired_ms is None:
+        return Plan(cron.next_ms(now_ms))
+    if fired_ms > now_ms:  # the clock was set back
+        next_ms = cron.next_ms(now_ms)
+        return Plan(cron.next_ms(fired_ms) if next_ms == fired_ms else next_ms)
+    if (next_ms := cron.next_ms(fired_ms)) > now_ms:
+        return Plan(next_ms)
+    if cron.catch_up is None:
+        next_ms = cron.next_ms(now_ms)
+    elif cron.catch_up == 0:
+        next_ms = cron.next_ms(max(fired_ms, now_ms - MAX_LATENESS_MS))
+    else:
+        next_ms = latest_times(cron, fired_ms, now_ms, cron.catch_up)[0]
+    return Plan(next_ms, latest_times(cron, fired_ms, next_ms - 1, MAX_SKIPPED))
+
+
+def is_outdated(cron: Cron, scheduled_ms: int, now_ms: int) -> bool:
+    """Return whether the firing for `scheduled_ms` is too late to run."""
+    if cron.catch_up is None:
+        return False
+    if cron.catch_up == 0:
+        return now_ms - scheduled_ms >= MAX_LATENESS_MS
+    return len(_first_times(cron, scheduled_ms, now_ms, cron.catch_up)) == cron.catch_up
+
+
+def latest_times(cron: Cron, after_ms: int, until_ms: int, count: int) -> tuple[int, ...]:
+    """Return the last `count` times after `after_ms` and up to `until_ms`, oldest first.
+
+    A year of downtime can span half a million times, so this bisects for a starting point that
+    leaves at least `count` of them, but fewer than twice as many.
+    """
+    limit = 2 * count
+    times = _first_times(cron, after_ms, until_ms, limit)
+    if len(times) < limit:
+        return times[-count:]
+    too_early_ms = after_ms
+    too_late_ms = until_ms
+    start_ms = until_ms - (times[count] - times[0])  # exact if the times are evenly spaced
+    while True:
+        times = _first_times(cron, start_ms, until_ms, limit)
+        if count <= len(times) < limit or too_late_ms - too_early_ms <= 1:
+            return times[-count:]
+        if len(times) < count:
+            too_late_ms = start_ms
+        else:
+            too_early_ms = start_ms
+        start_ms = (too_early_ms + too_late_ms) // 2
+
+
+def _first_times(cron: Cron, after_ms: int, until_ms: int, count: int) -> tuple[int, ...]:
+    times = takewhile(lambda time_ms: time_ms <= until_ms, cron.times_ms(after_ms))
+    return tuple(islice(times, count))

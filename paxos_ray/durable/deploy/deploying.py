@@ -19,8 +19,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors, serves_current_code
 from paxos_ray.durable.calling.descriptions import about
-from paxos_ray.durable.calling.lazy_hosts import note_use
-from paxos_ray.durable.calling.port import call_store
+from paxos_ray.durable.calling.port import call_store, note_use
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.program_code import ProgramCode
 from paxos_ray.durable.code.program_hosts import ProgramHosts, SharedEnvironment
@@ -38,7 +37,6 @@ from paxos_ray.durable.deploy.class_warnings import (
     warn_of_ray_features,
 )
 from paxos_ray.durable.deploy.code_choice import Described
-from paxos_ray.durable.deploy.default_hosts import DEFAULT_HOSTS, default_hosts
 from paxos_ray.durable.deploy.environment import (
     portable_options,
     required_after,
@@ -47,8 +45,14 @@ from paxos_ray.durable.deploy.environment import (
 )
 from paxos_ray.durable.deploy.other_arguments import PassedArguments
 from paxos_ray.durable.deploy.plans import DeployRequest, Group, Plan, read_group
-from paxos_ray.durable.deploy.retention import warn_of_shorter_times, with_inherited_times
-from paxos_ray.durable.deploy.settings import checked_settings, with_class_options
+from paxos_ray.durable.deploy.settings import (
+    DEFAULT_HOSTS,
+    checked_settings,
+    default_hosts,
+    warn_of_shorter_times,
+    with_class_options,
+    with_inherited_times,
+)
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.transfer import upload
 from paxos_ray.handles.messages import TIMEOUT_S

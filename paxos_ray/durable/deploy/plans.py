@@ -32,14 +32,16 @@ from paxos_ray.durable.data.deployment_fields import (
     Withdrawn,
     source_of,
 )
-from paxos_ray.durable.deploy.bare_steps import refuse_bare_steps
-from paxos_ray.durable.deploy.class_attributes import refuse_changed_class_attributes
+from paxos_ray.durable.deploy.class_checks import (
+    refuse_bare_steps,
+    refuse_changed_class_attributes,
+    refuse_hidden_methods,
+)
 from paxos_ray.durable.deploy.class_warnings import (
     warn_of_loops,
 )
 from paxos_ray.durable.deploy.code_choice import CodeChoice, Described, checked_source
 from paxos_ray.durable.deploy.env_files import Variables
-from paxos_ray.durable.deploy.hidden_methods import refuse_hidden_methods
 from paxos_ray.durable.deploy.settings import checked_settings
 from paxos_ray.durable.deploy.stored_secrets import (
     refuse_credentials,

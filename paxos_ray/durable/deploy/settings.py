@@ -1,17 +1,38 @@
-"""Validates the settings that a program passes for an actor group."""
+"""Validates the settings that a program passes for an actor group, and fills in their defaults.
 
+See `machines.actors.turns.retention` for the rules of retention periods.
+"""
+
+import logging
 from collections.abc import Mapping
-from typing import Any
+from contextlib import suppress
+from typing import Any, Final, cast
 
+from paxos_ray.client.client import Client
+from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.durable.actors import check_hosts
 from paxos_ray.durable.code import deployment
+from paxos_ray.durable.data.deployment_fields import Deployment
 from paxos_ray.durable.data.values import MAX_STATE_BYTES
+from paxos_ray.durable.workflows.attempts.step_orders import resources_in
+from paxos_ray.machines.actors.schema.answers import Summary, retention_in
+from paxos_ray.machines.actors.schema.retention_rows import (
+    DEFAULT_KEEP_S,
+)
 from paxos_ray.machines.values.checks import integer, seconds
-from paxos_ray.wire.errors import InvalidArgument
+from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
+from paxos_ray.wire.requests import CountPlaces
 
 MIN_KEEP_RUNS_S = 10
 
 _RETENTION = "keep_failed_runs_s", "keep_idle_actors_s"
+
+log = logging.getLogger("paxos_ray")
+
+DEFAULT_HOSTS: Final = 2
+"""With two hosts, actors fail over immediately when one dies."""
+
+_ANSWER_TIMEOUT_S: Final = 30.0
 
 
 def checked_settings(given: Mapping[str, Any]) -> dict[str, Any]:
@@ -57,3 +78,52 @@ def with_class_options(ray_options: Any, class_options: Mapping[str, Any]) -> An
     if class_options and isinstance(passed, Mapping):
         return {**class_options, **passed}
     return ray_options
+
+
+def with_inherited_times(new: Deployment, summary: Summary, given: Mapping[str, Any]) -> Deployment:
+    """Return `new` without the shorter periods set by a deployment that never succeeded."""
+    fields: dict[str, Any] = dict(new)
+    for name, time in retention_in(summary).items():
+        if name in given:
+            continue
+        if time.inherited_s is None:
+            fields.pop(name, None)
+        else:
+            fields[name] = time.inherited_s
+    return cast(Deployment, fields)
+
+
+def warn_of_shorter_times(group: str, summary: Summary, given: Mapping[str, Any]) -> None:
+    """Warn if a group deletes data sooner than the `given` settings or their defaults imply."""
+    shorter = [
+        f"{name}={time.planned_s}"
+        for name, time in retention_in(summary).items()
+        if time.planned_s < given.get(name, DEFAULT_KEEP_S[name])
+    ]
+    if shorter:
+        log.warning(
+            "the actors %r still delete data after %s, which was set earlier and which this "
+            "program does not pass. Pass the same value to confirm it. To stop deleting, pass "
+            "math.inf to island.actors without the class",
+            group,
+            ", ".join(shorter),
+        )
+
+
+def default_hosts(client: Client, options: Mapping[str, Any], is_new: bool) -> int:
+    """Return the host count for these `ray_options`: fewer if the cluster is short of GPUs.
+
+    A new group counts the free GPUs. An existing one counts all, since its hosts may hold some.
+    """
+    if options.get("num_gpus"):
+        # An island that is not on Ray has no handler, and invalid options are reported elsewhere.
+        with suppress(UpgradeNeeded, CallFailed, TypeError, ValueError):
+            request = CountPlaces(
+                resources={name: float(amount) for name, amount in resources_in(options).items()},
+                accelerator_type=options.get("accelerator_type"),
+                label_selector=dict(options.get("label_selector") or {}),
+                only_free=is_new,
+            )
+            places: int = client.link.query(request).wait(_ANSWER_TIMEOUT_S)
+            return max(1, min(places, DEFAULT_HOSTS))  # an autoscaler may add a node for one
+    return DEFAULT_HOSTS

@@ -5,22 +5,23 @@ last message that a forced deletion drops. All three reads work the same way: th
 `Wait` and runs no turns until the response ends the wait and advances the actor.
 """
 
+from collections import OrderedDict
 from collections.abc import Sequence
 from functools import partial
 from sys import maxsize
-from typing import Literal
+from typing import Final, Literal
 
 from paxos_ray.durable.data.protocol import DELETE, FORCE_DELETE, Keyed
 from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.runs.runs import Runs
-from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
+from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot, Turn
 from paxos_ray.durable.host.store_client import StoreClient
-from paxos_ray.durable.host.turn_key_checks import TurnKeyChecks
 from paxos_ray.durable.host.turns.failures import failure
 from paxos_ray.durable.host.turns.outcomes import unpack_timers
 from paxos_ray.durable.host.turns.turn_control import TurnControl
 from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.host.turns.waits import Wait
+from paxos_ray.machines.actors.schema import turn_keys
 from paxos_ray.machines.actors.schema.answers import (
     LoadedActor,
     LoadedStart,
@@ -38,6 +39,55 @@ from paxos_ray.machines.replica.idempotency import no_room_in_quota, result_gone
 
 type _Stored = LoadedActor | Literal[True] | None  # see `StoreClient.load_state`
 type _Earlier = Sequence[Turn | None]  # the turns that arrived before a read that checks creations
+
+TRUST_S: Final = 5.0
+"""How long a calling host counts as a member of its group after a lookup has shown that it is."""
+
+REMEMBER_S: Final = 60.0
+"""How long a first attempt's calls are looked up after a call from a later attempt."""
+
+_NEEDS_LOOKUP: Final = turn_keys.MAY_REPEAT | turn_keys.IS_CLEANUP | turn_keys.IS_SHARED
+
+
+class TurnKeyChecks:
+    """Decides which calls from other actors' methods must wait for a lookup of their turn key.
+
+    A lookup costs a read, and waits for the actor's earlier commits. It is unnecessary for a first
+    attempt's call, which nearly every call is. Such a call can still be a duplicate if it is
+    resent, or if it arrives after the same call from a later attempt. See
+    `machines.actors.schema.turn_keys`.
+
+    What a host has learned from its lookups of turn keys.
+    """
+
+    def __init__(self) -> None:
+        self._slots: dict[int, Slot] = {}
+        self._trusted: dict[bytes, float] = {}  # by calling host, with the time of the lookup
+        self._repeated: OrderedDict[str, float] = OrderedDict()  # by the prefix of the keys
+
+    def is_new(self, turn: Turn, keyed: Keyed, now: float) -> bool:
+        """Return whether a call is known to be the first with its key."""
+        slot = turn.actor.slot
+        if self._slots.get(slot.index) is not slot:  # its previous owner may have seen a repetition
+            self._slots[slot.index] = slot
+            self._trusted.clear()
+        repeated = self._repeated
+        while repeated and now - next(iter(repeated.values())) > REMEMBER_S:
+            repeated.popitem(last=False)
+        target = turn_keys.target_in(keyed.key)
+        flags = turn_keys.flags_in(keyed.digest)
+        if flags & turn_keys.MAY_REPEAT:
+            repeated[target] = now
+            repeated.move_to_end(target)
+        if flags & _NEEDS_LOOKUP or target in repeated or turn.is_inherited:
+            return False
+        since = self._trusted.get(turn_keys.host_in(keyed.digest))
+        return since is not None and now - since < TRUST_S
+
+    def trust(self, keyed: Keyed, asked_at: float) -> None:
+        """Record that a lookup, which was requested at this time, has accepted a call's host."""
+        self._trusted = {host: at for host, at in self._trusted.items() if asked_at - at < TRUST_S}
+        self._trusted[turn_keys.host_in(keyed.digest)] = asked_at
 
 
 class ActorReads:

@@ -3,7 +3,7 @@
 Calls go directly to a host, while messages go through the store, so a call can overtake a message
 that another process sent earlier. Two kinds of calls must not:
 
-- A live query must see the signals that were sent before it. See `live_queries`.
+- A live query must see the signals that were sent before it. See `LiveQueries`.
 - A call must not find its actor missing if a creation was sent before it: the rule "creations
   first". The read of the actor's state usually shows that none is waiting. See `ActorReads`.
 

@@ -4,9 +4,8 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Protocol
 
-from paxos_ray.durable.data.cron import Cron
+from paxos_ray.durable.data.cron import Cron, Plan
 from paxos_ray.durable.data.effects import ActiveTimer, FiredTimer, TimerOrder
-from paxos_ray.durable.data.missed_times import Plan
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.machines.actors.schema.cron_rows import (

@@ -53,10 +53,14 @@ from paxos_ray.durable.runtime.diagnostics.run_errors import (
     unreadable_signals,
 )
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
-from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, timeout_suspended
+from paxos_ray.durable.runtime.loaded_run import (
+    LoadedRun,
+    check_guard,
+    record_defaults,
+    timeout_suspended,
+)
 from paxos_ray.durable.runtime.observability.run_traces import RunTrace
 from paxos_ray.durable.runtime.replay.checked_replay import CheckedReplay
-from paxos_ray.durable.runtime.replay.run_defaults import record_defaults
 from paxos_ray.durable.runtime.replay.version_choice import VersionChoice
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.state.run_copies import RunCopies

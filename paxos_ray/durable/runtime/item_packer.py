@@ -2,7 +2,7 @@
 
 Each pack is sent to the voters, archived, and lent. Only then does the turn end, so a slow disk or
 archive delays this actor and nothing else. The store accepts the pointers only while the loan
-lasts, so a committed item is never missing. See `machines.actors.turns.packs`.
+lasts, so a committed item is never missing. See `machines.actors.turns.items`.
 
 The same turn moves the surviving items out of its actor's sparse packs, which frees those packs.
 """

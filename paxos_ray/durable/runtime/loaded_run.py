@@ -1,7 +1,8 @@
 """A run in a host's memory: its method, its code and the actor that it runs on."""
 
+import pickle
 import sys
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from math import inf
@@ -15,14 +16,13 @@ from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
 from paxos_ray.durable.runtime.observability.run_traces import RunTrace
-from paxos_ray.durable.runtime.replay.run_defaults import with_defaults
 from paxos_ray.durable.runtime.state.storing import Instance
 from paxos_ray.durable.workflow_contexts import RunContext
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.execution import Execution, Misfit
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.replay.argument_check import ArgumentCheck
-from paxos_ray.durable.workflows.replay.function_check import FunctionCheck
+from paxos_ray.durable.workflows.replay.history import FunctionCheck
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import InvalidArguments
@@ -30,6 +30,11 @@ from paxos_ray.system import real_time
 
 RUN_BYTES: Final = 12_000
 """The memory used by a waiting run, excluding its journal and large values."""
+
+_NOT_RECORDED: Final = (
+    "gets the Field itself for `{}`, because it started before that default could be recorded. To "
+    "give such runs the default, write the parameter as in `high: Annotated[int, Field(le=10)] = 5`"
+)
 
 
 class _UserWorkflow:
@@ -227,3 +232,40 @@ def timeout_suspended(turn: Turn) -> Iterator[None]:
         yield
     finally:
         turn.timed_from = real_time.monotonic()
+
+
+def record_defaults(code: WorkflowClass, method: str, start: Entry) -> Entry:
+    """Add omitted arguments' defaults to the `start` entry of a method with `FieldDefaults`.
+
+    Records a workflow's `FieldDefaults` in the first entry of its journal.
+
+    A factory such as `uuid4` returns a different value each time, so replays use the recorded
+    values. A run without a record may have received the `Field` objects themselves, and must replay
+    that way.
+    """
+    try:
+        defaults = code.field_defaults[method].for_call(*code.arguments(start.payload))
+        packed = code.pack_value(defaults)
+    except Exception:  # noqa: BLE001 - the run tries again, and pauses with a factory's error
+        packed = pickle.dumps({}, 5)
+    return start._replace(defaults=packed, version=code.generation)
+
+
+def with_defaults(
+    code: WorkflowClass,
+    method: str,
+    start: Entry,
+    args: Sequence[Any],
+    kwargs: dict[str, Any],
+    warn: Callable[..., None],
+) -> dict[str, Any]:
+    """Return a run's keyword arguments, including defaults. Factory errors propagate."""
+    fields = code.field_defaults[method]
+    omitted = fields.omitted(args, kwargs)
+    if not start.defaults:
+        if omitted:
+            warn(_NOT_RECORDED, "`, `".join(omitted))
+        return kwargs
+    recorded = code.load_value(start.defaults, start.version)
+    kwargs = kwargs | {name: recorded[name] for name in omitted if name in recorded}
+    return kwargs | fields.for_call(args, kwargs)  # new code may have more parameters

@@ -47,6 +47,7 @@ from paxos_ray.durable.host.turns.turn_kinds import CALLS, STARTS, TurnKind
 from paxos_ray.durable.host.turns.turn_results import Cause, Outcome
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.runtime import method_calls
+from paxos_ray.durable.runtime.actor_loops import ActorLoops
 from paxos_ray.durable.runtime.diagnostics.misuse import (
     check_arguments,
     encode_raised,
@@ -59,15 +60,14 @@ from paxos_ray.durable.runtime.django_connections import (
     DJANGO,
     close_old_connections,
 )
-from paxos_ray.durable.runtime.event_loops.actor_loops import ActorLoops
 from paxos_ray.durable.runtime.hooks import call_within
-from paxos_ray.durable.runtime.schedule_planner import SchedulePlanner
-from paxos_ray.durable.runtime.state.actor_loading import ActorMigration, load_actor
-from paxos_ray.durable.runtime.state.pending_migrations import (
+from paxos_ray.durable.runtime.schedule_planner import SchedulePlanner, ScheduleReader
+from paxos_ray.durable.runtime.state.actor_loading import (
+    ActorMigration,
     PendingMigrations,
+    load_actor,
 )
 from paxos_ray.durable.runtime.state.storing import CACHE_SHARE, Instance, StateWriter
-from paxos_ray.durable.runtime.stored_schedules import ScheduleReader
 from paxos_ray.durable.runtime.transients import Transients
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import reduce_slotted

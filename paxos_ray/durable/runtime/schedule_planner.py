@@ -1,25 +1,31 @@
 """Computes the times of a host's schedules, and warns about skipped times and duplicates."""
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
 from datetime import UTC, datetime
+from functools import partial
 from typing import Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.home import HomeClientScope
+from paxos_ray.durable.calling.large_values import with_patience
+from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.calling.waiters import Waiter
-from paxos_ray.durable.data import missed_times
-from paxos_ray.durable.data.cron import Cron
+from paxos_ray.durable.data.cron import Cron, Plan, is_outdated, latest_times, plan_next
 from paxos_ray.durable.data.effects import ActiveTimer, TimerOrder
-from paxos_ray.durable.data.missed_times import Plan
 from paxos_ray.durable.runtime.diagnostics.notices import Notices
-from paxos_ray.machines.actors.calls import Store
-from paxos_ray.machines.actors.schema.answers import ListedTimer
+from paxos_ray.durable.states.actor_class import ActorClass
+from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.machines.actors.calls import Store, query_of
+from paxos_ray.machines.actors.schema.answers import ListedTimer, TimerCall
 from paxos_ray.machines.actors.schema.cron_rows import MAX_SKIPPED, Question
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.schema.rows import parser_of
+from paxos_ray.machines.classes.call_digest import equality_digest
+from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.errors import format_error
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.errors import InvalidArgument, PaxosError
@@ -30,6 +36,56 @@ MAX_WARNINGS: Final = 20
 """The maximum warnings per interval. After downtime, thousands of schedules may skip a time."""
 
 _WARNING_INTERVAL_S: Final = 60.0
+
+
+class ScheduleReader:
+    """Reads and digests the arguments of a group's schedules. See `data.equal_schedules`.
+
+    The `StoredSchedules` for a host of `group`.
+    """
+
+    def __init__(
+        self, client: Client, group: str, code: ActorClass, warn: Callable[[str], None]
+    ) -> None:
+        self._client = client
+        self._group = group
+        self._code = code
+        self._warn = warn
+        self._reported_methods: set[str] = set()
+
+    def read_payloads(self, key: str) -> dict[int, bytes]:
+        """See `StoredSchedules`. Blocks while the island is unavailable."""
+        payloads: dict[int, bytes] = {}
+        while page := self._read_page(key, first_id=max(payloads, default=0) + 1):
+            payloads |= {timer.id: timer.payload for timer in page}
+        return payloads
+
+    def _read_page(self, key: str, first_id: int) -> list[TimerCall]:
+        query = query_of(self._group, Store.wall_timer_calls, key, first_id)
+        with outside_workflow():
+            page = with_patience(partial(call_store, self._client, query, TIMEOUT_S))
+        return list(map(parser_of(TimerCall), page))
+
+    def digest_arguments(self, payload: bytes) -> bytes:
+        """See `StoredSchedules`."""
+        try:
+            with HomeClientScope(self._client):
+                return equality_digest(*self._code.arguments(payload))
+        except Exception:  # noqa: BLE001 - such arguments are equal only if their pickles are
+            return payload
+
+    def report_duplicates(self, key: str, method: str, names: list[str]) -> None:
+        """See `StoredSchedules`. Names one actor per method, because warnings are limited."""
+        if method in self._reported_methods:
+            return
+        self._reported_methods.add(method)
+        kept, duplicate, *_ = names
+        self._warn(
+            f"{self._group}[{decode_key(key)!r}] has {len(names)} equal schedules for {method}, "
+            f"which an earlier release added, and all of them fire. Keep {kept!r} and cancel the "
+            f"others, as in context().cancel({duplicate!r}). Other actors may have duplicates "
+            "too: inspect lists their timers"
+        )
 
 
 class SchedulePlanner:
@@ -46,7 +102,7 @@ class SchedulePlanner:
         """See `Planner`. This node may be missing a time zone that another one had."""
         try:
             cron = Cron.unpack(question.cron)
-            plan = missed_times.plan(cron, fired_ms, question.after_ms)
+            plan = plan_next(cron, fired_ms, question.after_ms)
             if plan.skipped_ms and fired_ms is not None:
                 self._report_skipped(key, name, cron, cron.next_ms(fired_ms), plan.skipped_ms[-1])
         except Exception as error:  # noqa: BLE001 - one schedule must not stop the host
@@ -58,7 +114,7 @@ class SchedulePlanner:
         """See `Planner`."""
         now_ms = self._client.link.hosts.now_ms()
         try:
-            return missed_times.is_outdated(Cron.unpack(packed), time_ms, now_ms)
+            return is_outdated(Cron.unpack(packed), time_ms, now_ms)
         except InvalidArgument:  # a missing time zone, for which `plan` raises an alarm
             return False
 
@@ -70,7 +126,7 @@ class SchedulePlanner:
         """See `Planner`."""
         cron = Cron.unpack(question.cron)
         try:
-            times_ms = missed_times.latest_times(cron, after_ms, question.after_ms, MAX_SKIPPED)
+            times_ms = latest_times(cron, after_ms, question.after_ms, MAX_SKIPPED)
         except InvalidArgument:  # a missing time zone, for which `plan` has raised an alarm
             return ()
         if times_ms:

@@ -26,11 +26,9 @@ from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate
 from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.durable.runtime.awaited_work import Hints, LimitDeadlockWatch, admit_awaited
+from paxos_ray.durable.runtime.circles import SUSPECT_AFTER_S, circle_error, find_circle
 from paxos_ray.durable.runtime.cuda_errors import CudaGuard
-from paxos_ray.durable.runtime.deadlocks.awaited_runs import admit_awaited
-from paxos_ray.durable.runtime.deadlocks.circles import SUSPECT_AFTER_S, circle_error, find_circle
-from paxos_ray.durable.runtime.deadlocks.hints import Hints
-from paxos_ray.durable.runtime.deadlocks.own_limits import LimitDeadlockWatch
 from paxos_ray.durable.runtime.detached.attempt_watch import name_of
 from paxos_ray.durable.runtime.detached.detached_steps import DetachedSteps
 from paxos_ray.durable.runtime.detached.process_waits import (

@@ -2,14 +2,14 @@
 
 A step may stream output, such as a model's response, that the method later rejects. Followers have
 read it by then, so it cannot be deleted. Instead, a *replacement* tells them to discard a step's
-output and gives them other values in its place. `workflows.activation.drafts` applies it.
+output and gives them other values in its place. `workflows.activation.reaction` applies it.
 """
 
 from typing import Any
 
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.durable.context import ActorGroup
-from paxos_ray.durable.workflows.activation.drafts import Replacement
+from paxos_ray.durable.workflows.activation.reaction import Replacement
 from paxos_ray.durable.workflows.execution import Execution
 from paxos_ray.durable.workflows.steps import Step
 

@@ -21,21 +21,26 @@ from typing import Any, Final
 from paxos_ray.client.home import HomeClientScope, IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import TaskOrigin
-from paxos_ray.durable.calling.context_base import CallingStep, id_of_call
-from paxos_ray.durable.calling.erased_writes import without_data
+from paxos_ray.durable.calling.context_base import CallingStep, id_of_call, without_data
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.context import ActorGroup
 from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
-from paxos_ray.durable.workflow_contexts.call_targets import WITHOUT_KEY, CallId, Write, write_of
+from paxos_ray.durable.workflow_contexts.call_targets import (
+    WITHOUT_KEY,
+    CallId,
+    DeletedTargets,
+    Write,
+    write_of,
+)
 from paxos_ray.durable.workflow_contexts.changed_calls import ChangedCalls
-from paxos_ray.durable.workflow_contexts.deleted_targets import DeletedTargets
 from paxos_ray.durable.workflow_contexts.earlier_calls import (
     UNKNOWN,
     EarlierCalls,
     HeldKeys,
     KeyName,
+    RepeatedClears,
 )
 from paxos_ray.durable.workflow_contexts.handled_errors import handled_error
 from paxos_ray.durable.workflow_contexts.key_limit import (
@@ -45,7 +50,6 @@ from paxos_ray.durable.workflow_contexts.key_limit import (
     may_be_doubled_error,
 )
 from paxos_ray.durable.workflow_contexts.refused_calls import RefusedCalls
-from paxos_ray.durable.workflow_contexts.repeated_clears import RepeatedClears
 from paxos_ray.durable.workflow_contexts.step_numbers import NumberedCall, StepNumbers
 from paxos_ray.durable.workflow_contexts.step_records import StepRecords
 from paxos_ray.durable.workflow_contexts.undone_calls import UndoneCalls

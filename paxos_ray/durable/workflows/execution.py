@@ -29,33 +29,32 @@ from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.protocol import BATCH_BYTES
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.workflows import journal
-from paxos_ray.durable.workflows.activation.drafts import REPLACED, Drafts, Replacement
 from paxos_ray.durable.workflows.activation.effects import Effects, size_of
 from paxos_ray.durable.workflows.activation.inbox import Inbox
 from paxos_ray.durable.workflows.activation.reaction import (
+    REPLACED,
     Answer,
+    Drafts,
     EntryFields,
     Reaction,
+    Replacement,
     fields_for_began,
     take_all,
 )
-from paxos_ray.durable.workflows.attempts.due_steps import DueSteps
-from paxos_ray.durable.workflows.attempts.queued_steps import QueuedSteps
-from paxos_ray.durable.workflows.attempts.step_attempts import StepAttempts
+from paxos_ray.durable.workflows.attempts.step_attempts import DueSteps, QueuedSteps, StepAttempts
 from paxos_ray.durable.workflows.attempts.undo_steps import UndoSteps
 from paxos_ray.durable.workflows.client.request_names import queue_name, request_id_in
 from paxos_ray.durable.workflows.diagnostics.identity_hints import (
+    describe_steps,
     hint_for_missing_step,
     warn_if_confusable,
 )
-from paxos_ray.durable.workflows.diagnostics.step_texts import describe_steps
 from paxos_ray.durable.workflows.diagnostics.unawaited_steps import UnawaitedSteps
 from paxos_ray.durable.workflows.journal import Entry, OutputRow, Version, name_in
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.durable.workflows.replay.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.replay.earlier_pythons import RecordedDigests
-from paxos_ray.durable.workflows.replay.function_check import FunctionCheck
-from paxos_ray.durable.workflows.replay.history import History
+from paxos_ray.durable.workflows.replay.history import FunctionCheck, History
 from paxos_ray.durable.workflows.steps import (
     Attempt,
     Event,

@@ -4,11 +4,12 @@ asyncio and user code keep them in sets, whose order must not vary between repla
 therefore hashed by sequence number instead of by address.
 """
 
-# ruff: noqa: SLF001, D102 - implementing asyncio's interface requires its internals
-
 import asyncio
+
+# ruff: noqa: SLF001, D102 - implementing asyncio's interface requires its internals
 import sys
-from collections.abc import Iterator
+import threading
+from collections.abc import Iterable, Iterator
 from threading import Thread
 from typing import Any, Final
 
@@ -17,6 +18,9 @@ from paxos_ray.machines.classes.running_method import not_a_step
 _IGNORED_CANCELLATIONS: Final = 100  # further cancellations are considered futile
 
 _Gathering: Any = vars(asyncio.tasks)["_GatheringFuture"]
+
+this_thread = threading.local()
+"""A local whose `__dict__` identifies the current thread. Unlike an ID, that is never reused."""
 
 
 class RunTask(asyncio.Task[Any]):
@@ -176,3 +180,16 @@ class _GatheringFuture(_Gathering):  # type: ignore[misc]
             elif isinstance(child, RunTask) and not asyncio.Task.done(child):
                 child.is_orphan = self._loop.has_had_orphans = True
                 self._loop.orphans.append(child)
+
+
+def adopt_tasks(tasks: Iterable[asyncio.Task[Any]]) -> None:
+    """Move tasks to the current thread's list, in order.
+
+    Lets an event loop continue in another thread.
+
+    asyncio lists each task with the thread that created it, and `all_tasks` looks only at the
+    current thread's list.
+    """
+    for task in tasks:
+        asyncio._unregister_task(task)
+        asyncio._register_task(task)

@@ -141,7 +141,7 @@ class Entry(NamedTuple):
         functions: Step names or keys, with the origins that `FunctionCheck` read.
         replies: The requests answered in response, for the history. Each item holds the request ID,
             the pickled reply if it is small, and the error passed to `fail`. Replays use `sent`.
-        defaults: In a start entry, the pickled defaults of omitted arguments; see `run_defaults`.
+        defaults: In a start entry, the pickled defaults of omitted arguments; see `loaded_run`.
         refusals: The tags of the idempotency keys of the requests whose refusal made the attempt
             fail.
     """

@@ -19,9 +19,15 @@ from threading import get_ident
 from typing import Any, Final, NamedTuple, NoReturn
 
 from paxos_ray.durable.unstored.numeric_settings import TORCH, GradientMode
-from paxos_ray.durable.workflows.futures import Future, RunTask, TaskSet, _GatheringFuture
+from paxos_ray.durable.workflows.futures import (
+    Future,
+    RunTask,
+    TaskSet,
+    _GatheringFuture,
+    adopt_tasks,
+    this_thread,
+)
 from paxos_ray.durable.workflows.journal import VERSION, Version
-from paxos_ray.durable.workflows.task_threads import adopt_tasks, this_thread
 from paxos_ray.machines.classes.running_method import not_a_step, workflow_threads
 from paxos_ray.system.process_changes import replace
 

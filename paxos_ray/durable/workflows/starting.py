@@ -29,9 +29,9 @@ from paxos_ray.durable.calling.large_values import (
     ending_on_error,
     placeholder,
 )
-from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.method_options import GivenOptions
 from paxos_ray.durable.calling.pending_calls import Call
+from paxos_ray.durable.calling.port import lazy_hosts, note_use
 from paxos_ray.durable.calling.waiters import Arguments, Blocking, Waiter, finish
 from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.data.trace_headers import with_current_header

@@ -2,14 +2,14 @@
 
 import logging
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext, suppress
 from functools import cached_property
 from io import BytesIO
 from typing import Any
+from weakref import WeakValueDictionary
 
 from paxos_ray.machines.classes.call_digest import signatures_of
-from paxos_ray.machines.classes.constant_guard import ConstantGuard
 from paxos_ray.machines.classes.decorators import (
     ARGUMENT_BYTES,
     GOVERNMENT_HOOKS,
@@ -21,8 +21,10 @@ from paxos_ray.machines.classes.decorators import (
     unknown_method,
 )
 from paxos_ray.machines.classes.recursion import retry_on_recursion_error
+from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.running_method import in_replicated_method
 from paxos_ray.machines.errors import (
+    ConstantChanged,
     InvalidArguments,
     InvalidClass,
     TooLarge,
@@ -38,7 +40,11 @@ from paxos_ray.machines.user_code.by_value import (
     pack_class,
     pack_with_code,
 )
-from paxos_ray.machines.user_code.checks.constant_finder import unpicklable
+from paxos_ray.machines.user_code.checks.constant_finder import (
+    MAX_COST,
+    find_constants,
+    unpicklable,
+)
 from paxos_ray.machines.user_code.digests.fingerprint import fingerprint, fingerprints
 from paxos_ray.machines.user_code.digests.structural_digest import examine_class, result_size
 from paxos_ray.machines.user_code.loader import load_class, was_sent
@@ -48,10 +54,101 @@ from paxos_ray.machines.user_code.user_modules import including_package_of, is_u
 log = logging.getLogger("paxos_ray")
 
 
+class ConstantGuard:
+    """Detects and rolls back changes to a deployed class's constants.
+
+    A constant is anything the methods use other than `self`: class attributes, global variables,
+    closure variables and default arguments. Constants are deployed with the class but not
+    replicated, so a new citizen sees their values as of deployment. Citizens would diverge if a
+    method modified one. The guard checks for changes after each call and rolls them back.
+
+    Only mutable constants are compared: collections such as lists and dicts, instances of user
+    classes, and names that the code assigns to. Most classes have none and incur no overhead. For
+    the others, the check takes 0.5 µs per call, plus 0.7 µs per 1,000 numbers in lists or 12 µs per
+    1,000 dict keys, up to 25 µs. Larger constants are compared only by length, although
+    `paxos_ray.testing.twice` compares everything.
+
+    A class's constants and the values they had when the guard was created.
+    """
+
+    __slots__ = ("_checks", "_cls", "_constants", "_functions", "guarded", "has_blind_spots")
+
+    def __init__(self, cls: type, functions: Iterable[Any] = ()) -> None:
+        """Find the constants of `cls` and of the `functions` that will be called."""
+        self.guarded = False
+        """Whether calls are forbidden to modify constants (feature level 2 and later)."""
+        self._cls, self._functions = cls, tuple(functions)
+        self._constants, self.has_blind_spots = find_constants(self._cls, self._functions)
+        self._checks: list[Callable[[], bool]] = []
+        budget = MAX_COST
+        for constant in self._constants:
+            if constant.cost <= budget or constant.looks_unchanged is None:
+                budget -= constant.cost
+                self._checks.append(constant.is_unchanged)
+            else:
+                self._checks.append(constant.looks_unchanged)
+                self.has_blind_spots = True
+
+    def __bool__(self) -> bool:
+        return bool(self._constants)
+
+    def watch(self, work: Callable[[], Any]) -> Any:
+        """Return `work()`. If it modifies a constant, roll back and raise `Refused`."""
+        try:
+            result = work()
+        except BaseException:
+            self.restore()
+            raise
+        if not self.unchanged(self._checks):
+            error = self.changed()
+            if error is not None:
+                raise Refused(error)
+        return result
+
+    def watch_query(self, work: Callable[[], Any]) -> Any:
+        """Run a query under `watch`. Queries must not modify constants at any feature level."""
+        return (self if self.guarded else ConstantGuard(self._cls, self._functions)).watch(work)
+
+    def unchanged(self, checks: Sequence[Callable[[], bool]] | None = None) -> bool:
+        """Return whether all constants are unchanged, using `checks` or a full comparison."""
+        try:
+            for check in checks or [constant.is_unchanged for constant in self._constants]:
+                if not check():
+                    return False
+        except Exception:  # noqa: BLE001 - this compares instances of user classes
+            return False
+        return True
+
+    def changed(self) -> ConstantChanged | None:
+        """Roll back all changes. Returns an error for the first differing constant, or None."""
+        name = self.restore()
+        if name is None:
+            return None
+        return ConstantChanged(
+            f"{name} was changed by a method, and the change was undone: it is not replicated, so "
+            "new citizens would not have it. Keep in `self` what methods change"
+        )
+
+    def restore(self) -> str | None:
+        """Roll back all changes. Returns the name of the first differing constant, or None."""
+        first_changed = None
+        for constant in self._constants:
+            try:
+                if constant.is_unchanged():
+                    continue
+                equal = constant.is_equal()
+            except Exception:  # noqa: BLE001 - this compares instances of user classes
+                equal = False
+            constant.restore()
+            if not equal and first_changed is None:
+                first_changed = constant.name
+        return first_changed
+
+
 class DeployedClass:
     """A loaded class with its methods, hooks and constants.
 
-    It holds no object state, so several objects can share it (see `class_cache`).
+    It holds no object state, so several objects can share it (see `ClassCache`).
     """
 
     needs_level = False
@@ -277,3 +374,39 @@ def _guard_of(cls: type, functions: dict[str, Callable[..., Any]]) -> ConstantGu
     except Exception:  # a constant that raises on comparison must not block deployment
         log.exception("changes to the constants of %s will not be noticed", cls.__qualname__)
         return None
+
+
+class ClassCache:
+    """Lets the objects in a replica share one loaded copy of their class.
+
+    A loaded class takes about 30 KB, many times more than a small object. Objects deployed with the
+    same pickled class therefore share it, as long as the sharing is unobservable:
+
+    * Methods cannot modify its constants, or the guard (see `ConstantGuard`) rolls back each
+      change before another object runs. There is no guard below feature level 2.
+    * The guard has no known blind spots in the class (see `blind_spots`).
+
+    Any other object gets its own copy. Classes that arrive in call arguments are never shared,
+    because they are part of one object's state. Replicas share nothing, because they may run in
+    different threads.
+
+    The shared classes of one replica. A class is freed with the last object that uses it.
+    """
+
+    __slots__ = ("_shared",)
+
+    def __init__(self) -> None:
+        # The fingerprint alone is not a sufficient key: it omits module names, for example.
+        self._shared: WeakValueDictionary[tuple[str, bytes], DeployedClass] = WeakValueDictionary()
+
+    def load(self, fingerprint: str, packed: bytes, *, guarded: bool) -> DeployedClass:
+        """Return the class for a new object, or raise `InvalidClass`.
+
+        `guarded` indicates whether the object is forbidden to modify constants.
+        """
+        code = self._shared.get((fingerprint, packed))
+        if code is None or not (guarded or code.constants is None):
+            code = DeployedClass(fingerprint, packed, guarded=guarded)
+            if not code.has_blind_spots and (guarded or code.constants is None):
+                self._shared[fingerprint, packed] = code
+        return code

@@ -2,7 +2,7 @@
 
 A runner (see `runners`) executes the user's code, either in this process or in the object's own
 process. It uses the object's `checkpoints` to roll back failed calls (see `undo`). The object's
-class may be shared with other objects (see `class_cache`).
+class may be shared with other objects (see `deployed_class.ClassCache`).
 """
 
 from collections.abc import Callable, MutableSequence
@@ -12,9 +12,8 @@ from typing import Any
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.call_records import CallOutcome, CallRecord, call_record
 from paxos_ray.machines.classes.checkpoints import Checkpoints, ObjectState
-from paxos_ray.machines.classes.class_cache import ClassCache
 from paxos_ray.machines.classes.decorators import is_shrinking
-from paxos_ray.machines.classes.deployed_class import DeployedClass
+from paxos_ray.machines.classes.deployed_class import ClassCache, DeployedClass
 from paxos_ray.machines.classes.recorded_failures import Failures
 from paxos_ray.machines.classes.recursion import retry_on_recursion_error
 from paxos_ray.machines.classes.results import Refused, failure_of, report_error

@@ -8,9 +8,8 @@ import logging
 from typing import Any, NoReturn
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.classes.class_cache import ClassCache
 from paxos_ray.machines.classes.decorators import ARGUMENT_BYTES, ClassOptions
-from paxos_ray.machines.classes.deployed_class import PYTHON, DeployedClass
+from paxos_ray.machines.classes.deployed_class import PYTHON, ClassCache, DeployedClass
 from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.services import ObjectServices

@@ -11,7 +11,7 @@
 5. A step's key does not expire while the step retains it (see `actors.schema.holders`). Even after
    that, an abandoned attempt may still make the call, so the key stays for `GUARD_MS`. A large
    result is dropped for that period.
-6. A user-supplied key for a signal is stored with the run instead (see `actors.runs.signal_keys`).
+6. A user-supplied key for a signal is stored with the run instead (see `actors.runs.journals`).
    If its time to live exceeds an hour, it is stored in both places.
 7. An erased actor's key keeps its expiration time but loses its digest and result. A later call
    with that key fails with `ActorErased`.

@@ -6,18 +6,25 @@ immediately, like a call without a session, unless it has to wait in `ObjectMess
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.actors.runs.large_replies import LargeReplies
 from paxos_ray.machines.actors.runs.values import RunValues
 from paxos_ray.machines.actors.schema.erasure_rows import (
+    ERASED_PER_ENTRY,
+    SEARCHED_PER_ENTRY,
     ErasureCursor,
     ErasureProgress,
+    aliased_key,
     is_rejected_start,
+    key_prefixes,
 )
 from paxos_ray.machines.actors.schema.family_rows import ParentId
 from paxos_ray.machines.actors.schema.holders import TAG_LENGTH, holder_in
+from paxos_ray.machines.actors.schema.rows import plain_row
+from paxos_ray.machines.actors.starts import is_start, unwrapped
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.actors.turns.uploads import Uploads
 from paxos_ray.machines.classes.results import failure_of
@@ -25,13 +32,13 @@ from paxos_ray.machines.context import ClockSetting, Context
 from paxos_ray.machines.errors import ActorErased, IdempotencyConflict, UnknownRun, describe
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation, runs_code, without_key
-from paxos_ray.machines.replica.erasure import erase_outside
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys, result_gone
 from paxos_ray.machines.replica.quota import Quota
 from paxos_ray.machines.replica.scheduling import Alarms
 from paxos_ray.machines.replica.turn_keys import TurnKeys
 from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
+from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.messages import ObjectMessages
 
 MAX_STEPS: Final = 1_000
@@ -50,6 +57,8 @@ The sender gets no error and may keep sending forever. These limits are part of
 
 Message = tuple[Operation, int, int]
 """An operation, its delay in ms, and the size of its arguments."""
+
+_MESSAGES: Final = "actors.post", "actors.deliver", "actors.notify_run"
 
 
 class MessageRouter:
@@ -141,7 +150,7 @@ class MessageRouter:
         self._keys.store_erased(name, key, until, holder)
 
     def erase_outside(self, name: str, actor: str, cursor: ErasureCursor) -> ErasureProgress:
-        """See `replica.erasure`."""
+        """See `erase_outside`."""
         return erase_outside(self.waiting, self._keys, name, actor, cursor)
 
     def drop_result(self, name: str, key: str) -> bool:
@@ -250,3 +259,43 @@ class MessageRouter:
         counts = self.waiting.backlog()
         has_room = counts["dead"] < MAX_DEAD_SIGNALS and counts["bytes"] < MAX_DEAD_SIGNAL_BYTES
         return failure_of(reply) if has_room else None
+
+
+def erase_outside(
+    messages: ObjectMessages, keys: IdempotencyKeys, group: str, actor: str, cursor: ErasureCursor
+) -> ErasureProgress:
+    """Erase the next batch of an actor's data outside its store.
+
+    Erases the actor data that is kept outside its store (see `erasure_methods`).
+
+    Messages that have not reached the store go first, followed by the results of the actor's
+    idempotency keys.
+    """
+    is_for_actor = partial(_is_for, group, actor)
+    erased, last = messages.drop_waiting_if(
+        group, is_for_actor, cursor.waiting_outside, SEARCHED_PER_ENTRY
+    )
+    if last is not None:
+        return ErasureProgress(erased, plain_row(cursor._replace(waiting_outside=last)))
+    count, last = messages.drop_dead_if(is_for_actor, cursor.dead_outside, SEARCHED_PER_ENTRY)
+    erased += count
+    if last is not None:
+        return ErasureProgress(erased, plain_row(cursor._replace(dead_outside=last)))
+    following = (
+        key
+        for prefix in sorted(key_prefixes(actor))
+        for key in keys.listed(group, prefix, cursor.key)
+    )
+    found = list(first(following, ERASED_PER_ENTRY))
+    erased += sum(keys.erase(group, aliased_key(key) or key) for key in found)
+    if len(found) < ERASED_PER_ENTRY:
+        return ErasureProgress(erased, None)
+    return ErasureProgress(erased, plain_row(cursor._replace(key=found[-1])))
+
+
+def _is_for(group: str, actor: str, message: Operation) -> bool:
+    try:
+        name, method, (key, *_) = unwrapped(message)
+    except TypeError, ValueError:  # it has no arguments, or is malformed
+        return False
+    return name == group and key == actor and (method in _MESSAGES or is_start(message))

@@ -11,8 +11,7 @@ from paxos_ray.machines.actors.schema.source_rows import UploadedPiece
 from paxos_ray.machines.actors.schema.turn_keys import is_turn_key
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.call_shapes import shapes_of
-from paxos_ray.machines.classes.class_cache import ClassCache
-from paxos_ray.machines.classes.deployed_class import DeployedClass
+from paxos_ray.machines.classes.deployed_class import ClassCache, DeployedClass
 from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.classes.missing_class import ObjectWithoutClass, restored
 from paxos_ray.machines.classes.recorded_failures import Failures

@@ -71,9 +71,14 @@ from paxos_ray.machines.standard.rate_arguments import (
     stored_key,
 )
 from paxos_ray.machines.standard.rate_clock import ClockJump, RateClock
-from paxos_ray.machines.standard.rate_pauses import Pauses
-from paxos_ray.machines.standard.rate_quota import Quota
-from paxos_ray.machines.standard.rate_receipts import RECEIPT, Receipt, Settled, Settlement
+from paxos_ray.machines.standard.rate_quota import (
+    RECEIPT,
+    Pauses,
+    Quota,
+    Receipt,
+    Settled,
+    Settlement,
+)
 from paxos_ray.machines.values.argument_kinds import FLAG, NATURAL, POSITIVE, maybe
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows

@@ -18,7 +18,7 @@ from paxos_ray.client.read_batches import Consistency
 from paxos_ray.client.ready_response import Answer
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.handles.idempotency import IdempotencyKey
-from paxos_ray.handles.method_names import name_of
+from paxos_ray.handles.method_object import name_of
 from paxos_ray.machines.classes.call_digest import signatures_of
 from paxos_ray.machines.classes.decorators import (
     methods_of,

@@ -29,9 +29,8 @@ from paxos_ray.machines.replies import Reply
 from paxos_ray.machines.values.digest import run_steps
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.event_feed import EventFeed
-from paxos_ray.serving.leader_reads import ReplicaAccess, answer_queries, encode_answers
 from paxos_ray.serving.log_tail import LogTail
-from paxos_ray.serving.queries import ReplicaQueries
+from paxos_ray.serving.reads import ReplicaAccess, ReplicaQueries, answer_queries, encode_answers
 from paxos_ray.testing.local_log import LocalLog
 from paxos_ray.wire import calls
 from paxos_ray.wire.codec import reply_version, seal, unseal

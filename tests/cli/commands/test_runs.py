@@ -18,7 +18,7 @@ from paxos_ray.coordinator.maintenance import metrics
 from paxos_ray.durable import activity
 from paxos_ray.durable.status import alarms_of
 from paxos_ray.island.viewer import Viewer
-from paxos_ray.machines.actors.runs import old_output
+from paxos_ray.machines.actors.runs import journals
 from paxos_ray.machines.actors.schema.run_rows import STATES
 from tests.cli.refunds import Refund, reaches
 from tests.durable import outside
@@ -144,7 +144,7 @@ def test_runs_are_listed_by_state_in_pages(refunds: Any, command: Any, monkeypat
 def test_the_commands_and_the_page_say_that_output_was_dropped(
     shop: Any, program: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(old_output, "MAX_RUN_BYTES", 25_000)
+    monkeypatch.setattr(journals, "MAX_RUN_BYTES", 25_000)
     run = shop.actors("tickers", Ticker)["a"].tick.start(4)
     run.result(SOON_S)
     names = "shop", "tickers", "a", run.id

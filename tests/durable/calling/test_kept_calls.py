@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import paxos_ray
-from paxos_ray.durable.calling import large_values, pending_calls, placeholders
+from paxos_ray.durable.calling import large_values, pending_calls
 from paxos_ray.durable.data.protocol import Placeholder, WireCall
 from paxos_ray.durable.host.placeholders import Placeholders
 from tests.durable import outside
@@ -170,7 +170,7 @@ def test_a_kept_call_that_was_applied_is_not_applied_again(island, carts, approv
 def test_a_kept_call_that_no_host_has_confirmed_is_not_applied(island, carts, approval):
     """It may have completed, and nothing shows that when its caller has exited."""
     call = WireCall(1, f"s{KEY}", "add", pickle.dumps(((0,), {}), 5), 0, None, None)
-    kept = placeholders.posting("carts", call.key, Placeholder("an ended caller", 1, call))
+    kept = pending_calls.posting("carts", call.key, Placeholder("an ended caller", 1, call))
     island._client.write(kept.change).result(SOON_S)
     approval.signal("go")
     until(lambda: not carts.waiting())
@@ -227,7 +227,7 @@ def test_a_query_is_not_kept(carts, cart):
     call = WireCall(9, f"s{KEY}", "read", b"", 0, None, None)
     caller = cart._client.callers["carts"]._calls
     cart.checkout.start()
-    kept = placeholders.posting("carts", call.key, Placeholder(caller._calls.caller, 9, call))
+    kept = pending_calls.posting("carts", call.key, Placeholder(caller._calls.caller, 9, call))
     cart._client.write(kept.change).result(SOON_S)
     until(lambda: carts.waiting() == 3)
 

@@ -11,7 +11,7 @@ import paxos_ray
 from paxos_ray import context, query, step, testing, workflow
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import ProcessLost
-from paxos_ray.durable.calling import large_calls, large_values
+from paxos_ray.durable.calling import large_values, shares
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.data import pieces
 from paxos_ray.durable.handles import ActorMethod
@@ -269,7 +269,7 @@ def test_a_transfer_holds_up_no_other_call(network, island, depots, method):
 
 
 def test_pending_large_calls_are_limited(network, island, monkeypatch):
-    monkeypatch.setattr(large_calls, "MAX_PENDING_BYTES", SIZE)
+    monkeypatch.setattr(shares, "MAX_PENDING_BYTES", SIZE)
     take = island.actors("depots", Depot, hosts=1)["a"].take.options(overload="raise")
     network.stall()
     first = take.remote(LARGE)

@@ -4,7 +4,7 @@ import pickle
 
 import pytest
 
-from paxos_ray.durable.calling.placeholders import kept_calls
+from paxos_ray.durable.calling.pending_calls import kept_calls
 from paxos_ray.durable.data.protocol import (
     BARRIER,
     CANCEL_TURN,

@@ -4,8 +4,8 @@ import pytest
 
 from paxos_ray.client.flow_control import FlowControl
 from paxos_ray.client.response import Response
-from paxos_ray.durable.calling.parked_calls import ParkedCalls
 from paxos_ray.durable.calling.pending_calls import Call
+from paxos_ray.durable.calling.shares import ParkedCalls
 from paxos_ray.wire.errors import Overloaded
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from paxos_ray import IslandShutDown, OperationFailed, query, replicated, step, testing, workflow
 from paxos_ray.client.event_loop import in_thread
-from paxos_ray.durable.host.runs import early_activations
+from paxos_ray.durable.host.runs import run_starts
 from tests.durable import outside
 from tests.support.garbage import without_gc
 from tests.support.soon import SOON_S, until
@@ -130,7 +130,7 @@ def test_an_error_that_is_raised_again_keeps_only_its_last_caller():
 
 @pytest.mark.parametrize("wait_s", [0, inf], ids=["start alone", "start with its activation"])
 def test_a_run_that_has_completed_is_freed_with_its_actor(monkeypatch, wait_s):
-    monkeypatch.setattr(early_activations, "MAX_WAIT_S", wait_s)
+    monkeypatch.setattr(run_starts, "MAX_WAIT_S", wait_s)
     with testing.island(replay=False) as island:
         island.actors("jobs", Job)["a"].run()
         await_freed()

@@ -14,7 +14,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import ConstantChanged, InvalidClass, query, workflow
-from paxos_ray.durable.deploy.class_attributes import refuse_changed_class_attributes
+from paxos_ray.durable.deploy.class_checks import refuse_changed_class_attributes
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.user_code.checks.class_survey import survey_of

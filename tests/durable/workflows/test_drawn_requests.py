@@ -4,7 +4,7 @@ import pytest
 
 from paxos_ray.durable.workflows.activation.effects import Effects
 from paxos_ray.durable.workflows.client.asking import Asking
-from paxos_ray.machines.actors.runs.joins import RunJoins
+from paxos_ray.machines.actors.runs.records import RunJoins
 from tests.core.harness import plant
 from tests.durable import drawn_requests
 from tests.mutants import replies

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from paxos_ray.durable.runtime.event_loops.actor_loops import ActorLoops
+from paxos_ray.durable.runtime.actor_loops import ActorLoops
 from paxos_ray.durable.workflows.loop import RunLoop
 
 

@@ -32,7 +32,7 @@ MISTAKES = {
         error=r'Argument "handled" .*Plain\[RunRow\].*expected .*Plain\[AttemptRow\]',
     ),
     "a record from the wrong query": Mistake(
-        "paxos_ray/durable/workflows/client/kept_calls.py",
+        "paxos_ray/durable/workflows/client/going_back.py",
         right="ask(Store.run, ",
         wrong="ask(Store.run_with_version, ",
         error=r"Plain\[RunsWithOutput\].*expected .*Plain\[RunRecord\]",

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES
+from paxos_ray.machines.actors.methods.base import LOAD_BYTES
 from paxos_ray.machines.actors.schema.keys import SLOTS, encode_key
 from paxos_ray.machines.actors.schema.rows import ABSENT, AFTER, DEAD, HANDLED, checksum_of
 from paxos_ray.machines.actors.store import ActorStore

@@ -7,8 +7,11 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines.classes import checkpoints
-from paxos_ray.machines.classes.constant_guard import ConstantGuard
-from paxos_ray.machines.classes.deployed_class import DeployedClass, pack_for_deployment
+from paxos_ray.machines.classes.deployed_class import (
+    ConstantGuard,
+    DeployedClass,
+    pack_for_deployment,
+)
 from paxos_ray.machines.errors import ConstantChanged
 from paxos_ray.machines.operations import encode_pass, encode_raise
 from paxos_ray.machines.replica.replica import Replica

@@ -12,7 +12,7 @@ from paxos_ray.core.retirement import EPOCH
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.operations import REGISTRY, encode_clock, encode_full, encode_raise
-from paxos_ray.machines.standard import rate_receipts
+from paxos_ray.machines.standard import rate_quota
 from paxos_ray.machines.standard.rate_arguments import ALL_KEYS, stored_key
 from paxos_ray.machines.standard.rate_limiter import RateLimiter
 from paxos_ray.machines.values.digest import run_steps
@@ -194,8 +194,8 @@ def test_a_grant_that_a_restore_lost_refunds_nothing_and_settles_no_other():
 
 
 def test_settlements_take_bounded_space_and_forgotten_ones_refund_nothing(ann, monkeypatch):
-    monkeypatch.setattr(rate_receipts, "_TICKETS_PER_ROW", 2)
-    monkeypatch.setattr(rate_receipts, "_MAX_SETTLED_ROWS", 2)
+    monkeypatch.setattr(rate_quota, "_TICKETS_PER_ROW", 2)
+    monkeypatch.setattr(rate_quota, "_MAX_SETTLED_ROWS", 2)
     ann.change("resize", 100, 1)
     receipts = [ann.use(2) for _ in range(10)]
     for receipt in receipts * 2:

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos_ray.machines.stored.key_bytes import key_from_bytes, key_to_bytes
+from paxos_ray.machines.stored.file_rows import key_from_bytes, key_to_bytes
 
 STRINGS = st.text(st.sampled_from("\0\1s\x7f\xff\ud7ff\ud83d\ude00\ue000\U0001f600"), max_size=4)
 POWERS = st.builds(

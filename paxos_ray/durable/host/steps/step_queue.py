@@ -15,8 +15,7 @@ from typing import Final
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot
 from paxos_ray.durable.host.steps.permits import Permits
-from paxos_ray.durable.host.steps.step_threads import StepThreads
-from paxos_ray.durable.host.steps.step_times import StepTimes
+from paxos_ray.durable.host.steps.step_threads import StepThreads, StepTimes
 from paxos_ray.durable.host.steps.stopped_attempts import StoppedAttempts
 from paxos_ray.durable.workflows.journal import (
     FAILED_ATTEMPT,

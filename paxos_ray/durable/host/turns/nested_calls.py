@@ -9,7 +9,7 @@ one by one until its turns make progress again.
 from paxos_ray.durable.host.slots import Slot, Turn
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.failures import failure
-from paxos_ray.durable.host.turns.isolation import Isolation
+from paxos_ray.durable.host.turns.suspicious_turns import Isolation
 from paxos_ray.durable.host.turns.turn_control import TurnControl
 from paxos_ray.machines.errors import MachineError, TurnCancelled
 

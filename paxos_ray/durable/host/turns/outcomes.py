@@ -60,7 +60,7 @@ RESUME: Final = ""
 - With a timer and no payload, the message ends the pause after a failed message. The timer's name
   is the error, for `inspect`.
 - With a timer and a payload, it is a `Question` about the next time in that timer's cron schedule.
-- Without a timer, it asks whether the actor is idle. See `idle_watch`.
+- Without a timer, it asks whether the actor is idle. See `cache.IdleWatch`.
 """
 
 _UNCHANGED_REPLY_BYTES: Final = 64 << 10  # the largest reply of a read that a turn key stores

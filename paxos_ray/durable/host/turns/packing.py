@@ -1,7 +1,7 @@
 """Decides which of a turn's item changes bypass the log, and lays them out in packs.
 
 This module does no I/O. `runtime.item_packer` and the simulator store the packs. See
-`machines.actors.turns.packs` for the store's side.
+`machines.actors.turns.items` for the store's side.
 """
 
 from bisect import bisect_left
@@ -10,8 +10,7 @@ from itertools import compress
 from typing import NamedTuple
 from zlib import crc32
 
-from paxos_ray.durable.collections.ranges import Ranges
-from paxos_ray.durable.collections.table import ItemChanges
+from paxos_ray.durable.collections.table import ItemChanges, Ranges
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, StoredItem, size_of
 from paxos_ray.machines.actors.schema.pack_rows import (
     PACK_HEADER,

@@ -14,7 +14,7 @@ The actor's next turn does not wait for that commit, so one commit can contain m
 same actor. This is safe because nothing leaves the host before it is committed, and a rejected
 commit makes the host forget the entire slot. See the rules in `host`.
 
-Less common paths have their own modules: `actor_reads`, `queries_on_copies`, `suspicious_turns`,
+Less common paths have their own modules: `actor_reads`, `queries`, `suspicious_turns`,
 `nested_calls`, `placeholders`, and `runs` for workflows.
 """
 
@@ -36,14 +36,13 @@ from paxos_ray.durable.data.protocol import (
     WireCall,
 )
 from paxos_ray.durable.host.actor_reads import ActorReads
-from paxos_ray.durable.host.cache import ActorCache
+from paxos_ray.durable.host.cache import ActorCache, IdleWatch
 from paxos_ray.durable.host.current_mail import CurrentMail
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.hosted_code import HostedCode
-from paxos_ray.durable.host.idle_watch import IdleWatch
 from paxos_ray.durable.host.method_totals import MethodTotals, count_turn
 from paxos_ray.durable.host.placeholders import Placeholders
-from paxos_ray.durable.host.queries.queries_on_copies import QueriesOnCopies
+from paxos_ray.durable.host.queries import QueriesOnCopies
 from paxos_ray.durable.host.runs.runs import Runs
 from paxos_ray.durable.host.schedules import Schedules
 from paxos_ray.durable.host.slots import Actor, Slot, Stream, Turn

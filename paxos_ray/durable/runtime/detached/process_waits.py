@@ -13,7 +13,7 @@ from typing import Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.data.protocol import ActorName
-from paxos_ray.durable.runtime.deadlocks.circles import HostFinder
+from paxos_ray.durable.runtime.circles import HostFinder
 from paxos_ray.durable.runtime.detached.attempt_watch import name_of
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.rows import plain

@@ -12,7 +12,7 @@ from types import FunctionType
 from typing import Any, Final
 
 from paxos_ray.durable.runtime.diagnostics.snapshots import Place, Role, Snapshot
-from paxos_ray.durable.workflows.diagnostics.step_texts import describe_steps
+from paxos_ray.durable.workflows.diagnostics.identity_hints import describe_steps
 from paxos_ray.durable.workflows.journal import (
     ERROR,
     FAILED_ATTEMPT,

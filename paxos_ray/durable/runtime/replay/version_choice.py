@@ -23,7 +23,7 @@ from paxos_ray.durable.runtime.diagnostics.run_errors import error_of, note_for,
 from paxos_ray.durable.runtime.import_waits import ImportPending
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, timeout_suspended
-from paxos_ray.durable.runtime.replay.trials import after_migration, check_detached
+from paxos_ray.durable.runtime.replay.checked_replay import after_migration, check_detached
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.machines.actors.schema.failure_messages import pinned_version

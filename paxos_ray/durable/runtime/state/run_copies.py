@@ -1,7 +1,7 @@
 """Copies an open run's `self` and runs live queries on the copy.
 
 Nothing here modifies the run. Its steps keep running during the copy, and so does its method if the
-copying turn is cancelled. See `host.queries.live_queries`.
+copying turn is cancelled. See `host.queries`.
 """
 
 import asyncio
@@ -22,8 +22,11 @@ from paxos_ray.durable.host.turns.turn_results import NOT_BEGUN, Outcome, RunCop
 from paxos_ray.durable.runtime.import_waits import ImportPending
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, timeout_suspended
 from paxos_ray.durable.runtime.observability.log_records import muted
-from paxos_ray.durable.runtime.replay.checked_replay import CheckedReplay
-from paxos_ray.durable.runtime.replay.trials import after_migration, with_changes
+from paxos_ray.durable.runtime.replay.checked_replay import (
+    CheckedReplay,
+    after_migration,
+    with_changes,
+)
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.states.state_buffers import stored_state
 from paxos_ray.durable.states.state_copies import StateCopier, copy_limit

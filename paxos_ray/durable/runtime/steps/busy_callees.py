@@ -17,7 +17,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.data.protocol import ActorName, Awaited
-from paxos_ray.durable.runtime.deadlocks.circles import HostFinder, is_waiting_for
+from paxos_ray.durable.runtime.circles import HostFinder, is_waiting_for
 from paxos_ray.durable.runtime.steps.callee_waits import Advise, flush_request
 from paxos_ray.durable.runtime.steps.open_callees import GONE, open_run
 from paxos_ray.durable.workflows.client.request_names import has_steps_in

@@ -21,7 +21,7 @@ from paxos_ray.durable.calling.pending_calls import Call
 from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.calling.run_waiting import reply_to_request, taken_reply, taken_run
 from paxos_ray.durable.data.protocol import BARRIER, ActorName
-from paxos_ray.durable.runtime.deadlocks.circles import is_waiting_for
+from paxos_ray.durable.runtime.circles import is_waiting_for
 from paxos_ray.durable.runtime.detached.process_waits import awaited_runs_of
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.steps.open_callees import GONE, recheck_overdue, signal_wait_of

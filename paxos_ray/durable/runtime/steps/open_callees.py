@@ -15,7 +15,7 @@ from typing import Final
 from paxos_ray.client.client import Client
 from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.data.protocol import ActorName
-from paxos_ray.durable.runtime.deadlocks.circles import follow_waits
+from paxos_ray.durable.runtime.circles import follow_waits
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.workflows.client.request_names import only_signals_in
 from paxos_ray.durable.workflows.steps import Attempt, SignalWait

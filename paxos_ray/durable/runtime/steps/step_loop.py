@@ -14,15 +14,15 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.host.steps.step_threads import MAX_STEP_THREADS
 from paxos_ray.durable.runtime.django_connections import LoopThreads
-from paxos_ray.durable.runtime.event_loops.loops import discard
-from paxos_ray.durable.runtime.event_loops.turn_loop import new_loop
+from paxos_ray.durable.runtime.event_loops import discard, new_loop
 from paxos_ray.durable.runtime.ray_parent import outlasting_ray
-from paxos_ray.durable.runtime.steps.awaited_references import report_cancelled_waits
 from paxos_ray.durable.workflow_contexts.handled_errors import call_for_handler
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.system import real_time
 
 _THREADS_STUCK_S: Final = 10.0
+
+_WRAP_FUTURE: Final = asyncio.wrap_future.__code__
 
 
 class Awaiting(NamedTuple):
@@ -138,3 +138,32 @@ def serve(
 def _is_from_task(error: BaseException) -> bool:
     codes = [frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__)]
     return any(code.co_flags & inspect.CO_COROUTINE for code in codes)
+
+
+def report_cancelled_waits(loop: asyncio.AbstractEventLoop, report: Callable[[Any], None]) -> None:
+    """Arrange to call `report` with each ObjectRef whose wait is cancelled in this loop.
+
+    Detects when a coroutine stops waiting for a Ray task.
+
+    Ray does not cancel a task when a wait for its ObjectRef is cancelled, and offers no hook for
+    it. However, each wait passes a future with an `object_ref` attribute to `asyncio.wrap_future`,
+    which asks the loop to create another future.
+
+    The callback runs with the waiting task's context variables, before that task resumes.
+    """
+    create_plain_future = loop.create_future
+
+    def on_done(reference: Any, future: asyncio.Future[Any]) -> None:
+        if future.cancelled():
+            report(reference)
+
+    def create_future() -> asyncio.Future[Any]:
+        future = create_plain_future()
+        caller = sys._getframe(1)  # noqa: SLF001 - documented
+        if caller.f_code is _WRAP_FUTURE:
+            reference = getattr(caller.f_locals.get("future"), "object_ref", None)
+            if reference is not None:
+                future.add_done_callback(partial(on_done, reference))
+        return future
+
+    loop.create_future = create_future  # type: ignore[method-assign]

@@ -17,11 +17,11 @@ from typing import Any, Final
 from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.durable.handles import ActorMethod
+from paxos_ray.durable.runtime.actor_loops import process_loop
 from paxos_ray.durable.runtime.django_connections import (
     DJANGO,
     async_connections,
 )
-from paxos_ray.durable.runtime.event_loops.process_loop import process_loop
 from paxos_ray.durable.runtime.steps.step_loop import Awaiting, new_step_loop, serve
 from paxos_ray.durable.workflows.steps import Attempt
 

@@ -6,11 +6,13 @@ these and adds orders to the activation's commit to save or free them. Everythin
 passes through `entry_for`, which decides what to write to the journal.
 """
 
-from collections.abc import Mapping
+import heapq
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from itertools import count
 
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.activation.effects import Effects
-from paxos_ray.durable.workflows.attempts.queued_steps import QueuedSteps
 from paxos_ray.durable.workflows.attempts.step_orders import order_to_begin, order_to_end
 from paxos_ray.durable.workflows.attempts.undo_steps import UndoSteps, runs_passed_to
 from paxos_ray.durable.workflows.journal import Entry, OutputRow
@@ -19,6 +21,86 @@ from paxos_ray.durable.workflows.steps import Attempt, DetachedCallees, Event, S
 from paxos_ray.machines.actors.schema.holders import STEP
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.step_rows import CLEAR, END, RESET, SAVE, StepOrder
+
+
+class DueSteps:
+    """The steps of a loaded run that await their next attempt. Part of `Execution`.
+
+    A priority queue of steps, ordered by `due_ms` and then by insertion.
+
+    Cancelled steps are not removed, because searching a heap is slow. They are skipped when they
+    reach the top.
+    """
+
+    def __init__(self) -> None:
+        self._heap: list[tuple[int, int, Step]] = []
+        self._numbers = count()
+
+    def add(self, step: Step) -> None:
+        """Add a step."""
+        heapq.heappush(self._heap, (step.due_ms, next(self._numbers), step))
+
+    def first(self) -> Step | None:
+        """Return the next due step that the method is still waiting for."""
+        while self._heap:
+            _, _, step = self._heap[0]
+            if not step.future.done():
+                return step
+            heapq.heappop(self._heap)
+        return None
+
+    def take(self, now_ms: int) -> Iterator[Step]:
+        """Remove and yield the steps that are due."""
+        while self._heap and (step := self.first()) is not None and step.due_ms <= now_ms:
+            heapq.heappop(self._heap)
+            yield step
+
+
+class QueuedSteps:
+    """Tracks, by key, a run's steps that are waiting for a limit."""
+
+    def __init__(self) -> None:
+        self.limits: dict[str, str] = {}
+        """The name of the limit that each step waits for."""
+        self._counts: Counter[str] = Counter()
+        self._changes: dict[str, str] = {}
+
+    def __contains__(self, key: str) -> bool:
+        return key in self.limits
+
+    def add(self, key: str, limit: str) -> None:
+        """Record that a step is waiting for a limit."""
+        self.limits[key] = limit
+        self._counts[limit] += 1
+        self._changes[key] = limit
+
+    def remove(self, key: str) -> None:
+        """Remove a step that is starting an attempt, whose commit informs the store."""
+        if (limit := self.limits.pop(key, None)) is not None:
+            self._counts[limit] -= 1
+        self._changes.pop(key, None)
+
+    def withdraw(self, key: str) -> None:
+        """Ask the store to remove a step from its queue."""
+        self.remove(key)
+        self._changes[key] = ""
+
+    def take_changes(self) -> dict[str, str]:
+        """Return and clear the changes to commit: each step's limit, or "" if withdrawn."""
+        changes = self._changes
+        self._changes = {}
+        return changes
+
+    def describe(self, open_steps: int) -> str:
+        """Return a clause about the queued steps to append to a description of open steps.
+
+        `open_steps` includes the queued steps, of which there must be at least one.
+        """
+        names = ", ".join(repr(limit) for limit, count in self._counts.items() if count)
+        if open_steps == 1:
+            return f", which waits for the limit {names}"
+        verb = "waits" if len(self.limits) == 1 else "wait"
+        return f", of which {len(self.limits):,} {verb} for the limit {names}"
 
 
 class StepAttempts:

@@ -23,7 +23,7 @@ from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.context_base import CallingStep, calling_step
 from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.large_values import RunName, placeholder
-from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
+from paxos_ray.durable.calling.port import lazy_hosts, note_use
 from paxos_ray.durable.calling.run_waiting import describe_wait, reply_to_request, taken_reply
 from paxos_ray.durable.calling.waiters import Waiter, reporting_to
 from paxos_ray.durable.data.protocol import decode_reply

@@ -8,16 +8,31 @@ retry that would keep such work is rejected until the user chooses.
 
 import logging
 import pickle
+import re
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from itertools import chain
 from typing import Final, NamedTuple
 
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.waiters import Waiter
-from paxos_ray.durable.workflows.client.kept_calls import KeptWork, find_kept
-from paxos_ray.durable.workflows.journal import Version
+from paxos_ray.durable.workflows import journal
+from paxos_ray.durable.workflows.client.relatives import read_family
+from paxos_ray.durable.workflows.journal import Entry, Version, name_in
+from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.reports import (
     RunHistory,
+    read_entries,
 )
+from paxos_ray.durable.workflows.steps import tag_of_step
+from paxos_ray.machines.actors.calls import Store, query_of
+from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
+from paxos_ray.machines.actors.schema.holders import tag_of
+from paxos_ray.machines.actors.schema.keys import decode_key, encode_key
+from paxos_ray.machines.actors.schema.rows import parser_of
+from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
 from paxos_ray.machines.errors import WrongRunState
+from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.wire.errors import (
     InvalidArgument,
@@ -29,6 +44,170 @@ _CHILD_ADVICE: Final = (
     "Retry each such child before the parent, with from_step and new_keys=True if its work was "
     "undone. Forcibly delete any child that the parent will not wait for again"
 )
+
+_MAX_LISTED: Final = 20
+_ACTOR_IN_KEY: Final = re.compile(r"(\d+):(?=[siu])")  # see `ActorMethod._with_key`
+
+
+class KeptWork(NamedTuple):
+    """The work that a retry keeps. Each string is a comma-separated list and may be empty.
+
+    Attributes:
+        calls: Calls that are repeated only with new keys.
+        children: Work by failed children, which is not repeated even with new keys.
+        undos: Undo steps that the retry rewinds past.
+        before_undos: Work done before those undo steps, which the retry keeps.
+        version: The version of the run's journal.
+    """
+
+    calls: str = ""
+    children: str = ""
+    undos: str = ""
+    before_undos: str = ""
+    version: int = Version.FIRST
+
+
+class _FailedRun(NamedTuple):
+    waiter: Waiter
+    name: RunName
+    entries: list[Entry]
+
+    @property
+    def version(self) -> int:
+        return journal.parse_seed(self.entries[0].name)[0]
+
+    def retried(self, from_step: str, has_new_keys: bool = False) -> History:
+        retry = Entry(journal.RETRY, from_step, is_restart=has_new_keys)
+        return History(map(Entry.pack, [*self.entries, retry]))
+
+    async def retained_keys(self, steps: Iterable[tuple[str, int]]) -> list[tuple[str, str, str]]:
+        """Return `(step, object, key)` for each call by the given `(step, redone)` pairs."""
+        group, actor, id = self.name
+        seed = self.entries[0].name
+        by_tag = {tag_of_step(seed, step, redone): step for step, redone in steps}
+        tags = list(by_tag)
+        retained = []
+        for start in range(0, len(tags), PAGE_ENTRIES):
+            page = tags[start : start + PAGE_ENTRIES]
+            retained += await self.waiter.ask(query_of(group, Store.held_keys, actor, id, page))
+        return [(by_tag[tag], name, key) for tag, name, key in retained]
+
+
+async def find_kept(waiter: Waiter, name: RunName, from_step: str) -> KeptWork:
+    """Return the work that is kept if a run is retried from the given step ID.
+
+    Finds work that a retry from a step will skip, even though it may have been undone.
+    """
+    run = await _read_failed(waiter, name)
+    if run is None:
+        return KeptWork()
+    history = run.retried(from_step)
+    calls = await _calls(run, history, history.resumed) + _starts(history.dropped_starts)
+    children = await _work_of_children(run, from_step)
+    all_undos = {key: None for entry in run.entries for key in entry.undos}
+    kept = _completed(history)
+    passed = _completed(run.retried("")).keys() - kept.keys() - {from_step}
+    undos = [name_in(key) for key in all_undos if key in passed]
+    before = _steps(key for key in reversed(kept) if key not in all_undos) + _starts(history.sent)
+    return KeptWork(_join(calls), _join(children), _join(undos), _join(before), run.version)
+
+
+async def _read_failed(waiter: Waiter, name: RunName) -> _FailedRun | None:
+    ask = waiter.reader(name.group)
+    record = parser_of(RunRecord)(await ask(Store.run, name.key, name.id, False))
+    entries: list[Entry] = []
+    if record.state == FAILED:
+        await read_entries(ask, record, entries.append)
+    return _FailedRun(waiter, name, entries) if entries else None
+
+
+async def _calls(run: _FailedRun, history: History, steps: Iterable[str]) -> list[str]:
+    """Describe the calls that keep their keys when the given steps run again."""
+    if run.version >= Version.HOLDERS:
+        retained = await run.retained_keys((step, history.redone[step]) for step in steps)
+    else:  # only the journal records keys, including the keys of failed calls
+        kept = {entry.name: entry.kept_keys for entry in run.entries if entry.kept_keys}
+        retained = [(step, *call) for step in steps for call in kept.get(step, ())]
+    calls = Counter(
+        (name_in(step), _recipient(name, key))
+        for step, name, key in retained
+        if tag_of(key) not in history.refusals.get(step, ())
+    )
+    return [
+        f"{count:,} {'call' if count == 1 else 'calls'} of {recipient} by the step {step}"
+        for (step, recipient), count in calls.items()
+    ]
+
+
+async def _work_of_children(run: _FailedRun, from_step: str) -> list[str]:
+    """Describe the work of failed children that new keys do not or did not replace."""
+    family = await read_family(run.waiter.reader(run.name.group), run.name.key, run.name.id)
+    failed = [child for child in family.children if child.status.state == FAILED]
+    if not failed:
+        return []
+    history = run.retried(from_step, has_new_keys=True)
+    replaced = {id for entry in run.entries for id in entry.started}
+    replaced -= {id for entry in history.entries for id in entry.started}
+    former = ((step, n) for step, count in history.redone.items() for n in range(count))
+    replaced_keys = {key for _, _, key in await run.retained_keys(former)}
+    listed: list[str] = []
+    for group, status in failed:
+        actor = encode_key(status.key)
+        is_replaced = status.id in replaced or f"{len(actor)}:{actor}{status.id}" in replaced_keys
+        if is_replaced or len(listed) > _MAX_LISTED:
+            continue
+        holds = run.version >= Version.HOLDERS
+        if holds and not await run.waiter.ask(
+            query_of(group, Store.is_held_by_run, actor, status.id)
+        ):
+            continue  # the child belongs to a call or message, and thus to that call's key
+        if child := await _read_failed(run.waiter, RunName(group, actor, status.id)):
+            whose = f"of the child {status.id!r} of {group}[{status.key!r}]"
+            listed += (f"{each} {whose}" for each in await _work_of(child))
+    return listed
+
+
+async def _work_of(run: _FailedRun) -> list[str]:
+    """Describe the work that a plain retry does not repeat."""
+    history = run.retried("")
+    completed = _completed(history)
+    others = (step for step in history.attempts if step not in completed)
+    return _steps(completed) + await _calls(run, history, others) + _starts(history.sent)
+
+
+def _completed(history: History) -> dict[str, None]:
+    results = (entry.name for entry in history.entries if entry.kind == journal.RESULT)
+    return dict.fromkeys(chain(results, history.late))
+
+
+def _steps(keys: Iterable[str]) -> list[str]:
+    return [f"the step {name_in(key)}" for key in keys]
+
+
+def _starts(sent: Iterable[str]) -> list[str]:
+    groups = Counter(filter(None, map(journal.started_group, sent)))
+    return [
+        f"{count:,} {'start of a run' if count == 1 else 'starts of runs'} of {group!r} "
+        "by the method"
+        for group, count in groups.items()
+    ]
+
+
+def _join(texts: Sequence[str]) -> str:
+    listed = list(dict.fromkeys(texts))
+    if len(listed) > _MAX_LISTED:
+        listed[_MAX_LISTED:] = ["and more"]
+    return ", ".join(listed)
+
+
+def _recipient(name: str, idempotency_key: str) -> str:
+    """Describe the named object, or the actor within it that the key belongs to."""
+    if name == REFERENCES_MAP:
+        return "a large map"
+    if (match := _ACTOR_IN_KEY.match(idempotency_key)) is None:
+        return repr(name)
+    actor = idempotency_key[match.end() :][: int(match[1])]
+    return f"{name}[{decode_key(actor)!r}]"
 
 
 class RewindPlan(NamedTuple):

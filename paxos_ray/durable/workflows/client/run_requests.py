@@ -32,8 +32,8 @@ from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.context_base import calling_context, calling_step
 from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.large_values import RunName, placeholder
-from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.pending_calls import Call
+from paxos_ray.durable.calling.port import lazy_hosts, note_use
 from paxos_ray.durable.calling.waiters import Waiter, reporting_to
 from paxos_ray.durable.data.protocol import RESTART_STEP, ActorName
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments

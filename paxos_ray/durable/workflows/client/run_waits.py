@@ -13,7 +13,8 @@ import asyncio
 from collections.abc import Coroutine
 from concurrent.futures import Future, wait
 from contextlib import suppress
-from typing import Any
+from sys import maxsize
+from typing import Any, Final
 
 from paxos_ray.client import blocking, program_waits
 from paxos_ray.client.client import Client
@@ -26,29 +27,38 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.context_base import CallingContext, calling_step
 from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.large_values import RunName, content_of, expand
-from paxos_ray.durable.calling.occupying_run import describe_occupying_run
 from paxos_ray.durable.calling.run_waiting import describe_wait, output_of, reply_of
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
 from paxos_ray.durable.data.protocol import ActorName, decode_reply
 from paxos_ray.durable.workflows.client.run_requests import RunRequests
 from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.erasure_rows import ERASED_NOTE
 from paxos_ray.machines.actors.schema.family_rows import Parent
-from paxos_ray.machines.actors.schema.rows import parser_of
+from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.rows import fields_of, parser_of
 from paxos_ray.machines.actors.schema.run_rows import (
+    BEGUN,
     CANCELLED,
     ENDED,
     QUEUED,
     OutputPage,
     RunRecord,
 )
+from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import UnknownRun
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.wire.errors import TimedOut
+from paxos_ray.wire.errors import PaxosError, TimedOut
+
+MIN_TIMEOUT_S: Final = 0.1
+"""A shorter wait is probably polling, which must not pay for a lookup each time."""
+
+MAX_LOOKUP_S: Final = 0.1
+"""How long the lookup may delay the error."""
 
 
 class EndWait:
@@ -252,3 +262,27 @@ def submit_wait[T](client: Client, name: RunName, waiting: Coroutine[Any, Any, T
         actor = ActorName(name.group, name.key)
         context._note_wait(client.island_id, actor, future)
     return future
+
+
+async def describe_occupying_run(waiter: Waiter, actor: ActorName, timeout_s: float) -> str:
+    """Return sentences to append to the error of a wait with this timeout.
+
+    Names the run that occupies an actor, for the error raised when a wait times out behind it.
+
+    The result is empty if no run occupies the actor or the island does not respond promptly.
+    """
+    if timeout_s < MIN_TIMEOUT_S:
+        return ""
+    wanted = RunFilter(tuple(sorted(BEGUN)), key=actor.key)
+    query = query_of(actor.group, Store.find_runs, wanted.plain(), maxsize, 1, False)
+    try:
+        response = await waiter.read(query, 0)
+        found = await waiter.result(response, MAX_LOOKUP_S)
+    except PaxosError:
+        return ""
+    records, *_ = fields_of(parser_of(Found)(found).runs)
+    if not records:
+        return ""
+    run = parser_of(RunRecord)(records[0])
+    method = f"{actor.group}[{decode_key(run.key)!r}].{run.method}"
+    return f". Its actor is busy with the run {run.id!r} of {method}. {describe_wait(run)}"

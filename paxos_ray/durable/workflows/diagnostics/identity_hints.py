@@ -1,11 +1,12 @@
-"""Tells users which arguments keep a replay from recognizing a step."""
+"""Describes a run's steps to users, and which arguments keep a replay from recognizing one."""
 
 import logging
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
+from itertools import islice
 from types import BuiltinFunctionType, FunctionType
-from typing import Any
+from typing import Any, Final
 
 from paxos_ray.durable.workflows.journal import Entry, Version
 from paxos_ray.durable.workflows.replay.contents import fields_of
@@ -18,9 +19,12 @@ from paxos_ray.durable.workflows.replay.step_identity import (
 )
 from paxos_ray.durable.workflows.steps import Step
 from paxos_ray.handles.sending import Call
+from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.user_code.annotations import signature_of
 
 log = logging.getLogger("paxos_ray")
+
+_NAMED_STEPS: Final = 5  # a run can wait for up to 100,000 steps
 
 
 def warn_if_confusable(earlier: Step, step: Step, version: int) -> None:
@@ -140,3 +144,26 @@ def _arguments(call: Any) -> Iterator[tuple[str, Any]]:
     yield "the step's function", call.func
     for name, value in named.items():
         yield f"the argument `{name}`", value
+
+
+def describe_steps(steps: Collection[Step], waiting_undos: Collection[str]) -> str:
+    """Return a description such as "the step charge" or "3 steps (fetch, parse)".
+
+    Describes the steps that a run is waiting for, for its status and for errors.
+
+    Steps whose keys are in `waiting_undos` are omitted because they cannot start yet.
+    """
+    count = len(steps) - len(waiting_undos)
+    if waiting_undos:
+        others = (step for step in steps if step.key not in waiting_undos)
+        steps = list(islice(others, _NAMED_STEPS))
+    if count != 1:
+        names = dict.fromkeys(step.target.name for step in islice(steps, _NAMED_STEPS))
+        return f"{count:,} steps ({', '.join(names)})"
+    (only,) = steps
+    listed = only.target.name
+    if only.options.label:
+        listed += f" {only.options.label!r}"
+    if only.target.actor:
+        return f"the step {listed} at the actor {decode_key(only.target.actor)!r}"
+    return f"the step {listed}"

@@ -13,8 +13,7 @@ from collections.abc import Sequence
 from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final
 
-from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES, ROW_BYTES, take
-from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.methods.base import LOAD_BYTES, ROW_BYTES, StoreBase, take
 from paxos_ray.machines.actors.schema.answers import (
     HostView,
     MailPage,

@@ -3,8 +3,7 @@
 from itertools import takewhile
 from typing import Final
 
-from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES, take
-from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.methods.base import LOAD_BYTES, StoreBase, take
 from paxos_ray.machines.actors.schema.answers import Inspection, ListedMessage, TimerCall
 from paxos_ray.machines.actors.schema.item_rows import PAGE_REQUEST, ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.keys import slot_of

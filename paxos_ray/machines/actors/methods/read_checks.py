@@ -1,7 +1,6 @@
 """Checks a host's reads against this replica's rows before accepting its commit."""
 
-from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES
-from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.methods.base import LOAD_BYTES, StoreBase
 from paxos_ray.machines.actors.schema.rows import (
     SlotReads,
     checksum_of,

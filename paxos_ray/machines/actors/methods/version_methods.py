@@ -1,11 +1,11 @@
-"""Store operations for the code versions of runs."""
+"""Store operations for the code versions of runs, and for the deployed source files."""
 
 from collections.abc import Sequence
 from typing import Any
 
-from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.methods.base import LOAD_BYTES, StoreBase, take
 from paxos_ray.machines.actors.schema.answers import VersionsSummary
-from paxos_ray.machines.actors.schema.rows import Plain, parser_of, plain_row
+from paxos_ray.machines.actors.schema.rows import Plain, parser_of, plain, plain_row
 from paxos_ray.machines.actors.schema.run_rows import (
     BEGUN,
     MOVE,
@@ -16,13 +16,45 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRecord,
     RunVersion,
 )
+from paxos_ray.machines.actors.schema.source_rows import Piece
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import UnknownObject, WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.method_spec import change, query, since
-from paxos_ray.machines.values.argument_kinds import POSITIVE, TEXT
+from paxos_ray.machines.values.argument_kinds import POSITIVE, TEXT, list_of
 
 _for_pinned_runs = since(Feature.PINNED_RUNS)
+
+
+class SourceMethods(StoreBase):
+    """`ActorStore` mixin for source files."""
+
+    __slots__ = ()
+
+    @since(Feature.SOURCE)
+    @query(digests=list_of(TEXT))
+    def missing_pieces(self, digests: list[str]) -> list[str]:
+        """Return the digests whose pieces are missing from the store."""
+        return [digest for digest in digests if digest not in self._tables.source_uses]
+
+    @since(Feature.SOURCE)
+    @query(digests=list_of(TEXT))
+    def pieces(self, digests: list[str]) -> list[Plain[Piece]]:
+        """Return the `Piece` for each digest in order, stopping at `LOAD_BYTES`."""
+        pieces, _, _ = take(map(self._piece, digests), _size_of, LOAD_BYTES)
+        return plain(pieces)
+
+    def _piece(self, digest: str) -> Piece:
+        piece = self._tables.source_pieces.get(digest)
+        if piece is None:
+            raise UnknownObject(
+                f"the actors {self.name!r} no longer have the files of this version"
+            )
+        return piece
+
+
+def _size_of(piece: Piece) -> int:
+    return len(piece.children) + len(piece.data)
 
 
 class VersionMethods(StoreBase):

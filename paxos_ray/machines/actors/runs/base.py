@@ -5,20 +5,16 @@ from heapq import merge
 from sys import maxsize
 from typing import Any
 
-from paxos_ray.machines.actors.limits.admission import AdmissionQueue
-from paxos_ray.machines.actors.limits.permits import ActorPermits
-from paxos_ray.machines.actors.limits.requests import StepRequests
-from paxos_ray.machines.actors.limits.run_limit import RunLimit
-from paxos_ray.machines.actors.runs.attributes import Attributes
+from paxos_ray.machines.actors.admission import AdmissionQueue, RunLimit, StepRequests
+from paxos_ray.machines.actors.permits import ActorPermits
 from paxos_ray.machines.actors.runs.dependencies import Dependencies
-from paxos_ray.machines.actors.runs.expiry import RunExpiry
+from paxos_ray.machines.actors.runs.expiry import RetainedRuns, RunExpiry
 from paxos_ray.machines.actors.runs.failures import Failures
 from paxos_ray.machines.actors.runs.families import Families
 from paxos_ray.machines.actors.runs.island_services import IslandServices
 from paxos_ray.machines.actors.runs.journals import Journals
 from paxos_ray.machines.actors.runs.open_requests import OpenRequests
-from paxos_ray.machines.actors.runs.retained import RetainedRuns
-from paxos_ray.machines.actors.runs.search import RunSearch
+from paxos_ray.machines.actors.runs.search import Attributes, RunSearch
 from paxos_ray.machines.actors.runs.shared_places import SharedPlaces
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.runs.timer_runs import TimerRuns

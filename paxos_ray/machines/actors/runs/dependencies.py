@@ -20,10 +20,10 @@ Nothing is recorded below `Feature.DEPENDENT_RUNS`.
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
+from paxos_ray.machines.actors.runs.expiry import RetainedRuns
 from paxos_ray.machines.actors.runs.failures import Failures
 from paxos_ray.machines.actors.runs.families import Families
 from paxos_ray.machines.actors.runs.island_services import IslandServices
-from paxos_ray.machines.actors.runs.retained import RetainedRuns
 from paxos_ray.machines.actors.schema.dependency_rows import (
     CLEANING_UP,
     ERROR_DELIVERED,

@@ -93,7 +93,7 @@ class IslandServices(Protocol):
         """See `IdempotencyKeys.store_erased`."""
 
     def erase_outside(self, name: str, actor: str, cursor: ErasureCursor) -> ErasureProgress:
-        """See `replica.erasure`."""
+        """See `replica.message_router.erase_outside`."""
 
     def drop_result(self, name: str, key: str) -> bool:
         """See `IdempotencyKeys.drop`."""

@@ -7,7 +7,7 @@ process is known to be gone, so it can outlive its run.
 from collections.abc import Iterator
 from typing import Any
 
-from paxos_ray.machines.actors.limits.permits import ActorPermits
+from paxos_ray.machines.actors.permits import ActorPermits
 from paxos_ray.machines.actors.schema.limit_rows import PROCESSES
 from paxos_ray.machines.actors.schema.rows import Number, Plain, fields_of, plain_row, unchecked
 from paxos_ray.machines.actors.schema.step_rows import (

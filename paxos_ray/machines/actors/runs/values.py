@@ -8,7 +8,7 @@ Since `Feature.DEPENDENT_RUNS`, a run also *shares* the value of each `Stored` t
 another run. Sharing uses two keys: one by the run's holder, for dropping the value, and one by
 digest, for resolving a `Stored` whose own key is gone.
 
-The packs of `turns.packs` have keys in the same map.
+The packs of `turns.items` have keys in the same map.
 """
 
 import re

@@ -30,7 +30,7 @@ class StoredCron(NamedTuple):
 
 
 class TimerHistory(NamedTuple):
-    """The history of a repeating wall-clock timer. See `turns.timer_history`."""
+    """The history of a repeating wall-clock timer. See `turns.cron_timers`."""
 
     reading_ms: int = 0
     """The clock reading used to compute the timer's next time."""

@@ -1,4 +1,4 @@
-"""Rows and pointers for items that are stored in packs. See `turns.packs`."""
+"""Rows and pointers for items that are stored in packs. See `turns.items`."""
 
 from collections.abc import Sequence
 from struct import Struct

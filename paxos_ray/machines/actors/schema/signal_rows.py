@@ -1,4 +1,4 @@
-"""Rows for `runs.signal_keys` and `turns.signal_backlogs`, and signal detection."""
+"""Rows for `runs.journals` and `turns.signal_backlogs`, and signal detection."""
 
 from typing import NamedTuple
 

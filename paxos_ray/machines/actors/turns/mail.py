@@ -31,10 +31,9 @@ from paxos_ray.machines.actors.schema.rows import (
 )
 from paxos_ray.machines.actors.schema.run_rows import SIGNAL_RUN
 from paxos_ray.machines.actors.tables import Tables
-from paxos_ray.machines.actors.turns.cron_timers import CronTimers
+from paxos_ray.machines.actors.turns.cron_timers import CronTimers, TimerHistories
 from paxos_ray.machines.actors.turns.hosts import ActorHosts
 from paxos_ray.machines.actors.turns.signal_backlogs import SignalBacklogs
-from paxos_ray.machines.actors.turns.timer_history import TimerHistories
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, Backlog, DeadLetter

@@ -6,7 +6,7 @@ import uuid
 import pytest
 
 from paxos_ray import DurableList, QueryWrites, TurnCancelled, query, transient
-from paxos_ray.durable.host.queries import queries_on_copies
+from paxos_ray.durable.host import queries
 from paxos_ray.durable.runtime.large_replies import ReplyValues
 from tests.durable import outside
 from tests.support.soon import SOON_S, until
@@ -74,7 +74,7 @@ def test_a_write_that_was_queued_before_the_query_began_passes_it(island, report
 
 
 def test_a_quick_query_causes_no_reload(reports, monkeypatch):
-    monkeypatch.setattr(queries_on_copies, "QUICK_QUERY_S", SOON_S)
+    monkeypatch.setattr(queries, "QUICK_QUERY_S", SOON_S)
     for row in range(3):
         reading = reports[1].read.remote("connection", is_slow=False)
         reports[1].add(row)

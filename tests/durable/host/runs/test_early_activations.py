@@ -9,8 +9,8 @@ import pytest
 from paxos_ray import Limit, context, query, step, workflow
 from paxos_ray.durable.data.protocol import CANCEL_TURN
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.durable.host.runs import early_activations
-from paxos_ray.durable.host.runs.early_activations import EarlyActivations
+from paxos_ray.durable.host.runs import run_starts
+from paxos_ray.durable.host.runs.run_starts import EarlyActivations
 from paxos_ray.durable.host.turns.outcomes import OutcomeRecorder
 from paxos_ray.durable.host.turns.turns import Turns
 from paxos_ray.machines.actors.schema.run_rows import PAUSED, RUNNING
@@ -81,7 +81,7 @@ def jobs(island):
 @pytest.fixture
 def patient(monkeypatch):
     """The commit of a start waits for its activation, however slow the machine is."""
-    monkeypatch.setattr(early_activations, "MAX_WAIT_S", inf)
+    monkeypatch.setattr(run_starts, "MAX_WAIT_S", inf)
 
 
 @pytest.fixture
@@ -156,7 +156,7 @@ def test_a_large_result_is_kept_for_a_run_that_a_call_creates(jobs, monkeypatch)
         keep_value(store, context, name, *value)
 
     monkeypatch.setattr(ActorStore, "_keep_value", noting)
-    monkeypatch.setattr(early_activations, "MAX_WAIT_S", 0.5)
+    monkeypatch.setattr(run_starts, "MAX_WAIT_S", 0.5)
     assert len(jobs["a"].large()) == MESSAGE_BYTES + 1
     assert known and all(known)
 

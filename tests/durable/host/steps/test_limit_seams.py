@@ -7,7 +7,7 @@ import pytest
 import paxos_ray
 from paxos_ray import Limit, context, query, step, workflow
 from paxos_ray.durable.host.steps import permits
-from paxos_ray.durable.runtime.deadlocks import awaited_runs
+from paxos_ray.durable.runtime import awaited_work
 from paxos_ray.durable.workflows import steps
 from paxos_ray.machines.actors.calls import is_change
 from paxos_ray.machines.actors.schema.rows import Commit, SentRow
@@ -108,7 +108,7 @@ def test_each_kind_of_commit_is_known_to_run_the_code_of_deployed_objects(name):
 
 
 def test_many_awaited_runs_are_admitted_in_small_entries(monkeypatch):
-    monkeypatch.setattr(awaited_runs, "_PAUSE_PER_KEY_S", 0)
+    monkeypatch.setattr(awaited_work, "_PAUSE_PER_KEY_S", 0)
     keys = list(map(str, range(5_000)))
     admitted = []
 
@@ -119,7 +119,7 @@ def test_many_awaited_runs_are_admitted_in_small_entries(monkeypatch):
             admitted.extend(asked)
         return asked
 
-    asyncio.run(awaited_runs.admit_awaited("jobs", ask, lambda: keys))
+    asyncio.run(awaited_work.admit_awaited("jobs", ask, lambda: keys))
     assert admitted == keys
 
 
@@ -134,7 +134,7 @@ def test_a_wait_that_has_ended_meanwhile_admits_no_later_run_of_its_actor():
             awaited.remove("ended")
         return asked
 
-    asyncio.run(awaited_runs.admit_awaited("jobs", ask, awaited.copy))
+    asyncio.run(awaited_work.admit_awaited("jobs", ask, awaited.copy))
     assert admitted == ["open"]
 
 

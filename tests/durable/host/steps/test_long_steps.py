@@ -8,8 +8,8 @@ import pytest
 import paxos_ray
 from paxos_ray import context, step
 from paxos_ray.durable import activity
-from paxos_ray.durable.host.steps import step_times
-from paxos_ray.durable.host.steps.step_times import StepTimes
+from paxos_ray.durable.host.steps import step_threads
+from paxos_ray.durable.host.steps.step_threads import StepTimes
 from tests.durable import outside
 from tests.support.soon import SOON_S, until
 
@@ -55,8 +55,8 @@ def alarm_of(shop):
 
 
 def test_the_alarm_names_a_step_until_it_finishes(shop, monkeypatch):
-    monkeypatch.setattr(step_times, "MIN_RESULTS", 2)
-    monkeypatch.setattr(step_times, "FACTOR", 1)
+    monkeypatch.setattr(step_threads, "MIN_RESULTS", 2)
+    monkeypatch.setattr(step_threads, "FACTOR", 1)
     run = shop["ann"].hang_after.options(run_id="r").start(2)
     outside.wait("charge")
     assert "step charge of run 'r' of 'ann' is taking" in until(lambda: alarm_of(shop))
@@ -69,7 +69,7 @@ def test_the_alarm_names_a_step_until_it_finishes(shop, monkeypatch):
 
 
 def test_limited_waiting_and_cancelled_steps_raise_no_alarm(island, shop, monkeypatch):
-    monkeypatch.setattr(step_times, "UNKNOWN_S", 0)
+    monkeypatch.setattr(step_threads, "UNKNOWN_S", 0)
     shop["ann"].take_long.start()
     island.advance(0, hanging=charge)
     run = shop["bob"].hang_after.options(run_id="r").start(0)
@@ -95,9 +95,9 @@ def test_what_is_unusual_depends_on_earlier_results():
 
 def test_a_host_forgets_the_times_of_the_steps_that_it_has_not_seen_for_longest():
     """A step's key is its name, so a program can have any number of names."""
-    times = step_times.StepTimes()
-    for number in range(step_times.MAX_NAMES + 1):
+    times = step_threads.StepTimes()
+    for number in range(step_threads.MAX_NAMES + 1):
         times.add("usual", 1.0)
         times.add(f"file {number}", 1.0)
-    assert len(times._results) == step_times.MAX_NAMES
+    assert len(times._results) == step_threads.MAX_NAMES
     assert times.is_unusual("usual", 11.0)

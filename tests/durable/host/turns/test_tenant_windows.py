@@ -4,9 +4,8 @@ from types import SimpleNamespace
 
 from paxos_ray import workflow
 from paxos_ray.durable.host.slots import Actor, Turn
-from paxos_ray.durable.host.turns import tenant_windows
-from paxos_ray.durable.host.turns.scheduler import Scheduler
-from paxos_ray.durable.host.turns.tenant_windows import WINDOW, TenantWindows
+from paxos_ray.durable.host.turns import scheduler
+from paxos_ray.durable.host.turns.scheduler import WINDOW, Scheduler, TenantWindows
 
 
 def ready_turns(scheduler, tenant, count):
@@ -71,7 +70,7 @@ def test_a_host_knows_the_tenant_of_a_start_and_of_its_activation(island, monkey
 
 
 def test_a_burst_beyond_the_window_finishes(island, monkeypatch):
-    monkeypatch.setattr(tenant_windows, "WINDOW", 1)
+    monkeypatch.setattr(scheduler, "WINDOW", 1)
     jobs = island.actors("jobs", Job, hosts=1)
     for key in range(20):
         jobs[key].work.options(tenant="acme").start()

@@ -7,7 +7,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.durable.data.protocol import ActorName
-from paxos_ray.durable.runtime.deadlocks.hints import Hints
+from paxos_ray.durable.runtime.awaited_work import Hints
 
 
 @pytest.mark.parametrize(

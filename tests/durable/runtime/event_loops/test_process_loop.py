@@ -9,7 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from paxos_ray import NestedCall, OperationFailed, TurnCancelled
-from paxos_ray.durable.runtime.event_loops import process_loop
+from paxos_ray.durable.runtime import actor_loops
 from tests.support.soon import SOON_S, until
 
 CUSTOMERS = """
@@ -121,7 +121,7 @@ def deploy(island, project, server):
     for module in modules:
         module.gate.set()
         closing = module.client.aclose()
-        asyncio.run_coroutine_threadsafe(closing, process_loop.process_loop()).result()
+        asyncio.run_coroutine_threadsafe(closing, actor_loops.process_loop()).result()
 
 
 def test_methods_and_steps_share_a_global_client(island, deploy, server):
@@ -216,7 +216,7 @@ def test_an_exit_fails_only_its_call(deploy):
 
 
 def test_an_alarm_names_the_line_that_blocks_the_loop(deploy, monkeypatch, caplog):
-    monkeypatch.setattr(process_loop, "BLOCKED_S", 0.02)
+    monkeypatch.setattr(actor_loops, "BLOCKED_S", 0.02)
     module, customers = deploy()
     call = customers["a"].block.remote()
     until(lambda: re.search(r"has been blocked .*, at orders.py:\d+ in block", caplog.text))

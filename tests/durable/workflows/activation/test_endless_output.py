@@ -7,7 +7,7 @@ import pytest
 import paxos_ray
 from paxos_ray.durable.runtime import activations
 from paxos_ray.island.viewer import Viewer
-from paxos_ray.machines.actors.runs import old_output
+from paxos_ray.machines.actors.runs import journals
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S
@@ -33,7 +33,7 @@ ENDLESS = """
 
 @pytest.fixture(autouse=True)
 def small_limit(monkeypatch):
-    for module in (activations, old_output):
+    for module in (activations, journals):
         monkeypatch.setattr(module, "MAX_RUN_BYTES", LIMIT_BYTES)
 
 

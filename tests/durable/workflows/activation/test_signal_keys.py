@@ -107,7 +107,7 @@ def test_a_key_outlasts_continuations(island, start):
 
 
 def test_a_run_with_too_many_keys_drops_the_oldest_after_a_day(island, start, monkeypatch):
-    monkeypatch.setattr("paxos_ray.machines.actors.runs.signal_keys.MAX_KEYS", 2)
+    monkeypatch.setattr("paxos_ray.machines.actors.runs.journals.MAX_KEYS", 2)
     run = start(ENDLESS)
     for keys in ("abca", "dcb"):
         for key in keys:

@@ -8,7 +8,7 @@ import paxos_ray
 from paxos_ray import Limit, context, step, workflow
 from paxos_ray.durable import activity
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.durable.runtime.deadlocks import own_limits
+from paxos_ray.durable.runtime import awaited_work
 from paxos_ray.durable.runtime.steps import step_loop
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.replica import message_router
@@ -159,7 +159,7 @@ def test_such_a_signal_is_dropped_below_its_level(island, monkeypatch):
 def test_a_step_that_waits_for_its_own_limit_raises_an_alarm(
     island, monkeypatch, is_detached, child
 ):
-    monkeypatch.setattr(own_limits, "INTERVAL_S", 0.05)
+    monkeypatch.setattr(awaited_work, "LIMIT_CHECK_INTERVAL_S", 0.05)
     monkeypatch.setattr(activity, "STALL_S", 1.0)
     jobs = deploy(island)
     run = jobs["a"].parent.start({"limit": "gpu", "detached": is_detached}, *child)

@@ -2,12 +2,12 @@
 
 If one of these tests fails, the change needs a new feature level."""
 
+from paxos_ray.machines.actors import admission
 from paxos_ray.machines.actors.holdings import RELEASED_PER_STEP
-from paxos_ray.machines.actors.limits import admission
-from paxos_ray.machines.actors.runs import blocked, expiry, families, old_output, signal_keys
+from paxos_ray.machines.actors.runs import blocked, expiry, families, journals
 from paxos_ray.machines.actors.runs.idle_actors import MAX_ASKED, ROWS_PER_ENTRY
+from paxos_ray.machines.actors.runs.journals import MAX_KEYS
 from paxos_ray.machines.actors.runs.open_requests import MAX_OPEN_REQUESTS
-from paxos_ray.machines.actors.runs.signal_keys import MAX_KEYS
 from paxos_ray.machines.actors.runs.timer_runs import MAX_FAILED_OF_GROUP, MAX_FAILED_OF_TIMER
 from paxos_ray.machines.actors.schema.cron_rows import PARKED_MS
 from paxos_ray.machines.actors.schema.family_rows import MAX_ANCESTORS
@@ -80,8 +80,8 @@ def test_an_entry_does_the_same_amount_of_work_in_each_release():
     assert expiry.SWEPT_PER_ENTRY == ROWS_PER_ENTRY == RELEASED_PER_STEP == 200
     assert blocked._WOKEN_PER_ENTRY == MAX_ASKED == 200
     assert admission._CLEANED_PER_ENTRY == 500
-    assert signal_keys._DROPPED_PER_KEY == 8
-    assert old_output._DROPPED_SHARE == 256
+    assert journals._DROPPED_PER_KEY == 8
+    assert journals._DROPPED_SHARE == 256
 
 
 def test_the_bounds_that_no_quick_test_reaches_are_the_same_in_each_release():

@@ -14,7 +14,7 @@ from paxos_ray.machines.actors.schema.step_rows import ASK, StepOrder
 from paxos_ray.machines.errors import ActorErased, UnknownMethod
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, with_key
-from paxos_ray.machines.replica import erasure
+from paxos_ray.machines.replica import message_router
 from paxos_ray.machines.replica.replica import Replica
 from tests.machines.actors.group import KEY, NAME, SLOT, Store
 from tests.machines.conftest import ScriptedLog
@@ -28,7 +28,7 @@ MANY = 3 * BOUND + 1
 
 @pytest.fixture
 def store(monkeypatch: pytest.MonkeyPatch) -> Store:
-    for module in (erasure, erasure_methods):
+    for module in (message_router, erasure_methods):
         monkeypatch.setattr(module, "ERASED_PER_ENTRY", BOUND)
         monkeypatch.setattr(module, "SEARCHED_PER_ENTRY", BOUND)
     return Store(Shop(ScriptedLog())).start()

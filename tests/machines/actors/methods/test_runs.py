@@ -9,7 +9,7 @@ from uuid import UUID
 
 import pytest
 
-from paxos_ray.machines.actors.runs import expiry, old_output, signal_keys, timer_runs
+from paxos_ray.machines.actors.runs import expiry, journals, timer_runs
 from paxos_ray.machines.actors.schema import rows
 from paxos_ray.machines.actors.schema.answers import retention_in
 from paxos_ray.machines.actors.schema.dependency_rows import HANDLER_PENDING, RunDependencies
@@ -124,7 +124,7 @@ def test_a_listing_has_the_end_of_each_output(new_group):
 
 
 def test_output_from_before_a_continuation_frees_space(group, monkeypatch):
-    monkeypatch.setattr(old_output, "MAX_RUN_BYTES", 45_000)
+    monkeypatch.setattr(journals, "MAX_RUN_BYTES", 45_000)
     rows = [bytes([n]) * 10_000 for n in range(6)]
     run = group.start("a").begin(output=tuple(rows[:3])).to(CONTINUED, entries=(b"new",))
     empty = run.page()
@@ -249,7 +249,7 @@ def test_a_run_forgets_only_old_keys_of_signals_beyond_its_limit(group, monkeypa
         assert value_of(*group.shop.send(with_key(signal, key, 1, digest)))
         return len(run.mail) > before
 
-    monkeypatch.setattr(signal_keys, "MAX_KEYS", 2)
+    monkeypatch.setattr(journals, "MAX_KEYS", 2)
     run = group.begin("a")
     group.wait(3)
     assert all(map(is_sent, "abc"))
@@ -399,7 +399,7 @@ def test_a_handler_does_not_bring_back_a_cancelled_run(new_group, level):
 
 
 def test_no_more_old_output_is_dropped_than_needed(group, monkeypatch):
-    monkeypatch.setattr(old_output, "MAX_RUN_BYTES", 45_000)
+    monkeypatch.setattr(journals, "MAX_RUN_BYTES", 45_000)
     run = group.start("a").begin(output=(bytes(30_000), b"1", b"2", b"3")).to(CONTINUED)
     assert run.to(RUNNING, entries=(bytes(30_000),)).ask("run_output", 0)[1] == 1
 

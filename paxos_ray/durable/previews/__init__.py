@@ -1,1 +1,0 @@
-"""Describes data frames, arrays and tensors from their pickles, without their libraries."""

@@ -1,1 +1,0 @@
-"""Prevents and detects deadlocks among actors, runs and steps that wait for each other."""

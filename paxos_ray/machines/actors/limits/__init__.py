@@ -1,1 +1,0 @@
-"""Limits on runs and step attempts: bounds, permits and the admission queue."""
