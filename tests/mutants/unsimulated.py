@@ -5,12 +5,15 @@ This module is also a pytest plugin. To see how a test fails:
     python -m pytest -p tests.mutants.unsimulated --plant NAME TEST
 """
 
+import inspect
 from typing import Any, NamedTuple
 
 import pytest
 
 from paxos_ray.coordinator.coordinator_watch import CoordinatorWatch
+from paxos_ray.coordinator.relaying.broken_links import BrokenLinks
 from paxos_ray.durable.context import ActorContext
+from paxos_ray.durable.runtime.steps import open_callees
 from paxos_ray.durable.workflow_contexts.step_calls import StepCalls
 from paxos_ray.durable.workflow_contexts.step_numbers import NumberedCall
 from paxos_ray.durable.workflows.attempts.undo_steps import UndoSteps
@@ -74,6 +77,13 @@ BUGS = {
         "coordinator/test_coordinator_watch.py"
         "::test_the_deputy_stays_idle_if_a_briefing_arrives_during_its_probe",
     ),
+    "relay_defers_to_one_that_has_stopped": Bug(
+        BrokenLinks,
+        "on_leader_turn",
+        "self.served = {}",
+        "pass",
+        "coordinator/relaying/test_broken_links.py::test_a_relay_takes_over_once_the_other_stops",
+    ),
     "exit_ignores_marked_descendants": Bug(
         process_exits,
         "_scan",
@@ -135,6 +145,14 @@ BUGS = {
     "undo_overtakes_a_child_that_timed_out": Bug(
         UndoSteps, "forget", "self.watched.drop(callees.copy())", "pass", f"{_RERUNS}[undos]"
     ),
+    "undo_grace_starts_before_its_step": Bug(
+        open_callees,
+        "signal_wait_of",
+        "max(record.changed_ms, step.called_ms)",
+        "record.changed_ms",
+        "durable/workflows/attempts/test_undos_behind_signals.py"
+        "::test_the_grace_starts_with_the_undo_however_long_the_run_has_waited",
+    ),
     "rewind_skips_an_undone_call": Bug(
         RewindPlan, "open_choice", 'if texts else ""', 'if False else ""', f"{_RERUNS}[rewinds]"
     ),
@@ -149,6 +167,9 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     """Plant the bug before the test's file imports the function."""
     bug = BUGS[session.config.getoption("plant")]
     patch = pytest.MonkeyPatch()
+    original = getattr(bug.owner, bug.function)
     plant(patch, bug.owner, bug.function, bug.rule, bug.mistake)
+    if inspect.ismodule(bug.owner):  # a conftest.py may have imported the function already
+        patch.setattr(original, "__code__", getattr(bug.owner, bug.function).__code__)
     if spec := getattr(bug.owner, "changes", {}).get(bug.function):  # calls use its function
         patch.setattr(spec, "function", getattr(bug.owner, bug.function))

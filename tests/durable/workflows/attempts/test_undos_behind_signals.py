@@ -96,6 +96,17 @@ def test_an_undo_that_takes_the_run_starts_after_its_grace(
     assert f"the run {child.id!r} of hotels[0] {RELEASE}" in caplog.text
 
 
+def test_the_grace_starts_with_the_undo_however_long_the_run_has_waited(island, book):
+    run, child = book("direct", ["withdraw"], pauses=True)
+    until(lambda: "'continue'" in str(run.status().waits_for))
+    island.advance(600_000)
+    run.signal("continue")
+    island.advance(29_000)
+    assert child.status().state == "waiting"
+    island.advance(1_000)
+    assert child.status().state == "cancelled"
+
+
 @pytest.mark.parametrize("check", ["signal_wait_of", "is_circular"])
 def test_a_host_that_ends_while_it_checks_a_run_logs_no_error(
     island, book, monkeypatch, caplog, check
