@@ -50,18 +50,6 @@ class AppliedLog:
     After an error, this calls `flush` and then calls `end` with the reason.
     """
 
-    __slots__ = (
-        "_end",
-        "_failed",
-        "_flush",
-        "_known_after",
-        "_operations",
-        "event_feed",
-        "is_halted",
-        "replica",
-        "tail",
-    )
-
     def __init__(
         self,
         replica: Replica,

@@ -21,8 +21,6 @@ class Holdings:
     then processed in small batches so that no log entry takes long to apply.
     """
 
-    __slots__ = ("_rows", "released")
-
     def __init__(self) -> None:
         self._rows: Pages[Holding, Fields] = Pages()  # the values are unused
         self.released: deque[Pages[Holding, Fields]] = deque()

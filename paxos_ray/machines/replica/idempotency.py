@@ -103,11 +103,6 @@ class _Result(NamedTuple):
 class IdempotencyKeys:
     """The stored keys of all objects, kept in a state file if `place` is given."""
 
-    __slots__ = (
-        *("_calls", "_results", "extension_ms", "holdings", "is_island_stored", "next_expiry"),
-        *("large", "retired"),
-    )
-
     def __init__(self, place: TablePlace | None = None) -> None:
         def at(name: str) -> TablePlace | None:
             return None if place is None else place.within(name)

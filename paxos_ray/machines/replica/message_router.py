@@ -67,12 +67,6 @@ class MessageRouter:
     When it modifies a store outside a call, it updates the store's entry in `alarms`.
     """
 
-    __slots__ = (
-        *("_alarms", "_keys", "clock", "extra_calls", "is_held", "quota", "sent", "stores"),
-        *("erased_at", "erased_stamp", "latest_key", "needs_audit", "uploads", "values", "waiting"),
-        *("large_replies", "turn_keys"),
-    )
-
     def __init__(
         self, keys: IdempotencyKeys, alarms: Alarms, objects: Mapping[str, object]
     ) -> None:

@@ -79,12 +79,6 @@ _UPLOADED = rows_of(UploadedPiece)
 class ObjectRegistry:
     """All objects by name, with their alarms and the hooks that they listen to."""
 
-    __slots__ = (
-        *("_alarms", "_classes", "_always_notified", "_pending_ends", "_deployed", "_kinds"),
-        *("_listeners", "_machines", "_owners", "failures", "services", "keys", "messages"),
-        *("changed", "change_count", "stored", "_rate_limiters", "without_class"),
-    )
-
     def __init__(self, services: ObjectServices, stored: StoredTables | None) -> None:
         self.stored = stored
         self._machines: dict[str, Machine] = {}

@@ -18,8 +18,6 @@ RETIRED_PER_ENTRY: Final = 200
 class RetiredKeys:
     """The removal's progress. If `place` is given, successor keys are kept in a state file."""
 
-    __slots__ = ("_of_successors", "next_keys")
-
     def __init__(self, place: TablePlace | None) -> None:
         self.next_keys: dict[str, str] = {}
         """The key at which removal resumes, for each object that may have keys left."""

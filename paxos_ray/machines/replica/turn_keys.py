@@ -101,8 +101,6 @@ _UNKNOWN: Final = (
 class TurnKeys:
     """The turn keys among `keys`. `is_step_open` says whether a step's holder can run again."""
 
-    __slots__ = ("_is_step_open", "_keys", "_objects", "_stores")
-
     def __init__(
         self,
         keys: IdempotencyKeys,

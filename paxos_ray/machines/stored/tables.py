@@ -60,11 +60,6 @@ class StoredTables:
     `finish` or a step of `damage`.
     """
 
-    __slots__ = (
-        *("_checked", "_file", "_last_frozen", "_last_table", "_last_written", "_tables"),
-        *("_is_committing", "_totals", "cache", "has_lost_rows", "is_in_file"),
-    )
-
     def __init__(self, file: StateFile, cache_bytes: int) -> None:
         self._file = file
         self.cache = RowCache(cache_bytes)

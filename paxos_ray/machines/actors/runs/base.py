@@ -44,13 +44,6 @@ from paxos_ray.machines.standard.base import natural
 class RunsBase:
     """Read-only access to runs. The store sets `island` and the `group` name."""
 
-    __slots__ = (
-        *("_expiry", "_hosts", "_last", "_mail", "_of_timers", "_places", "_runs", "_tables"),
-        *("families", "island", "journals", "requests", "retained", "steps", "versions"),
-        *("_limit", "_permits", "admission", "attributes", "failures", "group", "search"),
-        *("dependencies", "has_erased"),
-    )
-
     island: IslandServices
     group: str
 

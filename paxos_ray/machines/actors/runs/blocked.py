@@ -27,8 +27,6 @@ _WOKEN_PER_ENTRY: Final = 200
 class BlockedRuns(RunTransitions):
     """`ActorRuns` mixin for admission."""
 
-    __slots__ = ()
-
     def admit(self, context: Context, keys: Sequence[str]) -> None:
         """Admit these actors' runs that are waiting for `max_runs`, then their guests."""
         waiting = deque(keys)

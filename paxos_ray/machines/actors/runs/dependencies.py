@@ -78,11 +78,6 @@ class _Ancestor(NamedTuple):
 class Dependencies:
     """The dependencies of one group's runs. The store sets the `island`."""
 
-    __slots__ = (
-        *("_facts", "_failures", "families", "_hosts", "_mail", "retained", "_tables"),
-        "island",
-    )
-
     island: IslandServices
 
     def __init__(

@@ -28,8 +28,6 @@ class Handler(NamedTuple):
 class Failures:
     """A group's run failures (since `Feature.FAILURE_HANDLERS`)."""
 
-    __slots__ = ("_hosts", "_versions", "count")
-
     def __init__(self, hosts: ActorHosts, versions: RunVersions) -> None:
         self._hosts = hosts
         self._versions = versions

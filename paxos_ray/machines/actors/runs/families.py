@@ -36,11 +36,6 @@ SWEPT_PER_ENTRY: Final = 100
 class Families:
     """The links, orders, sweeps and retries of one store."""
 
-    __slots__ = (
-        *("_children", "_children_per_parent", "_last_place", "_links", "_orders", "_retries"),
-        *("_given_up", "_sweeps"),
-    )
-
     def __init__(self, tables: Tables) -> None:
         self._links = tables.links
         self._children = tables.children

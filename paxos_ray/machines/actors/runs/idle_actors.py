@@ -57,11 +57,6 @@ _QUESTION: Final = Delivery(NO_TIMER, "", 0, b"")  # hosts on earlier releases s
 class IdleActors:
     """Deletes a group's idle actors. Has no work unless `is_active` is true."""
 
-    __slots__ = (
-        *("_asked", "_checks", "_hosts", "_keep_ms", "_mail", "_next_swept", "_states", "_tables"),
-        *("_watches", "is_active"),
-    )
-
     def __init__(
         self, tables: Tables, hosts: ActorHosts, mail: ActorMail, states: ActorStates
     ) -> None:

@@ -37,8 +37,6 @@ def _prefix_of_replies(caller: str, *numbers: int) -> str:
 class LargeReplies:
     """Updates the references in a replica's `objects`. It has no replicated state of its own."""
 
-    __slots__ = ("_is_enabled", "_objects", "is_used")
-
     placeholder = PLACEHOLDER
 
     def __init__(self, objects: Mapping[str, object]) -> None:

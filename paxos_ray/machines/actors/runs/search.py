@@ -54,8 +54,6 @@ class Attributes:
     admission queue.
     """
 
-    __slots__ = ("_rows",)
-
     def __init__(self, tables: Tables) -> None:
         self._rows = tables.run_attributes
 
@@ -137,8 +135,6 @@ class _AnyOf:
 
 class RunSearch:
     """Searches the runs of one group."""
-
-    __slots__ = ("_tables",)
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables

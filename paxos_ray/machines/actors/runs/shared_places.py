@@ -16,8 +16,6 @@ from paxos_ray.machines.standard.table import span
 class SharedPlaces:
     """The guests of one group."""
 
-    __slots__ = ("_by_owner", "_owners")
-
     def __init__(self, tables: Tables) -> None:
         self._owners = tables.shared_places
         self._by_owner = tables.guests_by_owner

@@ -47,8 +47,6 @@ class ActorSteps:
     as long as its function may be running.
     """
 
-    __slots__ = ("_attempts", "_callees", "_deaths", "_permits", "_progress", "_tables")
-
     def __init__(self, tables: Tables, permits: ActorPermits) -> None:
         self._tables = tables
         self._permits = permits

@@ -20,8 +20,6 @@ MAX_FAILED_OF_GROUP: Final = 10_000
 class TimerRuns:
     """The open or failed runs of periodic timers and of their handlers."""
 
-    __slots__ = ("_failed", "_tables", "_timers")
-
     def __init__(self, tables: Tables) -> None:
         self._tables = tables
         self._timers = tables.runs_of_timers

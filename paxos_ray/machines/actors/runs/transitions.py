@@ -36,8 +36,6 @@ from paxos_ray.machines.level import Feature
 class RunTransitions(RunsBase):
     """`ActorRuns` mixin for state transitions."""
 
-    __slots__ = ()
-
     def start(self, context: Context, key: str, id: str, call: Delivery, digest: bytes) -> int:
         """Create a run and return the number of its start message."""
         run = self._new(context, key, id, call.method, digest)

@@ -39,8 +39,6 @@ _DROPPED: Final = "it was cancelled or dropped before it began, or its method is
 class UnusedMessages(RunTransitions):
     """`ActorRuns` mixin for messages that no method receives."""
 
-    __slots__ = ()
-
     def before_attempt(self, context: Context, attempt: AttemptRow) -> AttemptRow:
         """End a run whose message is being removed before the run has started.
 

@@ -75,8 +75,6 @@ def key_of_value(holder: str, digest: str) -> str:
 class RunValues:
     """Updates the references in a replica's `objects`."""
 
-    __slots__ = ("_objects", "freed_packs")
-
     def __init__(self, objects: Mapping[str, object]) -> None:
         self._objects = objects
         self.freed_packs: deque[str] = deque(maxlen=MAX_FREED)

@@ -39,8 +39,6 @@ class ReplyValues(Protocol):
 class ActorCallers:
     """The callers with open sessions. Supports `id in callers`."""
 
-    __slots__ = ("_marks", "_replies", "_sessions", "by_session", "erased_slots", "large")
-
     def __init__(self, tables: Tables) -> None:
         self.by_session = BySession()
         self.erased_slots: dict[int, Position] = {}

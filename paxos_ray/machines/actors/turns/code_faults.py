@@ -14,8 +14,6 @@ class CodeFaults:
     Only faults in the current deployment of `hosts` are reported.
     """
 
-    __slots__ = ("_alarms", "_alarms_version", "_failed_migrations", "_hosts")
-
     def __init__(self, hosts: ActorHosts) -> None:
         self._hosts = hosts
         self._alarms: list[str] = []

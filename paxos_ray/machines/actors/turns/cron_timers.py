@@ -56,8 +56,6 @@ class TimerHistories:
     The histories of one group's timers: a part of `ActorMail`.
     """
 
-    __slots__ = ("_by_reading", "_histories", "_wall_timers", "needs_check")
-
     def __init__(self, tables: Tables) -> None:
         self._histories = tables.timer_histories
         self._by_reading = tables.timers_by_reading
@@ -144,8 +142,6 @@ class CronTimers:
 
     They are stored as wall-clock timers, and their repeated questions as log-time timers.
     """
-
-    __slots__ = ("_crons", "_histories", "_timers", "_wall_timers")
 
     def __init__(self, tables: Tables, histories: TimerHistories) -> None:
         self._histories = histories

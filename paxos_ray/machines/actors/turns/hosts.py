@@ -133,11 +133,6 @@ class ActorHosts:
     time.
     """
 
-    __slots__ = (
-        *("_declared", "_deployments", "_error", "_hosts", "_last_host", "_last_version"),
-        *("_wanted", "dismissed", "group_id", "kept", "retention", "slots"),
-    )
-
     def __init__(self, tables: Tables) -> None:
         self.kept = KeptDeployments(tables)
         self.group_id = ""

@@ -18,8 +18,6 @@ class KeptDeployments:
     Also counts the runs that need each version, whether or not it was replaced.
     """
 
-    __slots__ = ("_rows", "sources", "uses")
-
     def __init__(self, tables: Tables) -> None:
         self._rows = tables.kept_deployments
         self.sources = Sources(tables)

@@ -64,11 +64,6 @@ class ActorMail:
     Counts messages in `backlog` and announces them to the slot owners in `hosts`.
     """
 
-    __slots__ = (
-        *("_backlog", "_cron", "_hosts", "_last_delayed", "_mail", "_tables", "_timers"),
-        *("_histories", "_wall_timers", "signal_backlogs"),
-    )
-
     def __init__(self, tables: Tables, hosts: ActorHosts, backlog: Backlog) -> None:
         self._tables = tables
         self._hosts = hosts

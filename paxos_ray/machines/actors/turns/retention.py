@@ -31,8 +31,6 @@ class Retention:
     the previous one.
     """
 
-    __slots__ = ("_deleted", "_deployments", "_is_pending", "_overrides")
-
     def __init__(self, deployments: Mapping[int, Mapping[str, Any]]) -> None:
         self._deployments = deployments
         self._is_pending = False  # whether new periods are waiting for a deployment to succeed

@@ -25,8 +25,6 @@ MAX_REPORTED_RUNS: Final = 32
 class SignalBacklogs:
     """Counts the waiting signals of a group's queued and paused runs."""
 
-    __slots__ = ("_backlog", "_hosts", "_rows", "_tables")
-
     def __init__(self, tables: Tables, hosts: ActorHosts, backlog: Backlog) -> None:
         self._tables = tables
         self._rows = tables.signal_backlogs

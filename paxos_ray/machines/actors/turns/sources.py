@@ -13,8 +13,6 @@ from paxos_ray.machines.errors import AlreadyDeployed
 class Sources:
     """The pieces of the current, the previous and the kept deployments."""
 
-    __slots__ = ("_pieces", "_uses")
-
     def __init__(self, tables: Tables) -> None:
         self._pieces = tables.source_pieces
         self._uses = tables.source_uses

@@ -9,8 +9,6 @@ from paxos_ray.machines.standard.base import first
 class ActorStates:
     """Pickled actor states, by encoded key. Deleting an actor also deletes its `items`."""
 
-    __slots__ = ("_items", "_states")
-
     def __init__(self, tables: Tables, items: ActorItems) -> None:
         self._states = tables.states
         self._items = items

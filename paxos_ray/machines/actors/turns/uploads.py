@@ -17,8 +17,6 @@ KEEP_UPLOADS_MS: Final = 600_000
 class Uploads:
     """The uploaded pieces of all groups."""
 
-    __slots__ = ("_pieces", "deadlines")
-
     def __init__(self) -> None:
         self._pieces: Table[tuple[str, str], Piece] = Table(Piece)  # keyed by group and digest
         self.deadlines: dict[str, int] = {}
