@@ -1,16 +1,8 @@
-"""Descriptions of messages, as people read them in logs and traces."""
+"""Descriptions of messages, as people read them in the simulator's traces."""
 
 import pytest
 
 from paxos_ray.core import changes
-from paxos_ray.core.describe import (
-    describe_entries,
-    describe_government,
-    describe_register,
-    describe_replies,
-    describe_reply,
-    describe_request,
-)
 from paxos_ray.core.government import Citizen
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.messages import (
@@ -29,6 +21,14 @@ from paxos_ray.core.messages import (
     Write,
 )
 from paxos_ray.core.position import Ballot, Position
+from tests.simulator.world.protocol_text import (
+    describe_entries,
+    describe_government,
+    describe_register,
+    describe_replies,
+    describe_reply,
+    describe_request,
+)
 
 FOUNDED = changes.found(Citizen(id="a", properties={}, cookie=1))
 SECOND = changes.arrive(FOUNDED, Citizen(id="b", properties={}, cookie=2))

@@ -8,16 +8,16 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
-from paxos_ray.core.describe import (
+from tests.simulator.exhaustive.bounds import Bounds
+from tests.simulator.exhaustive.citizens import LOST, CitizenState
+from tests.simulator.exhaustive.states import DEAD, SearchEvent, SearchState, StateSpace
+from tests.simulator.world.monitor import Violation
+from tests.simulator.world.protocol_text import (
     describe_register,
     describe_replies,
     describe_reply,
     describe_request,
 )
-from tests.simulator.exhaustive.bounds import Bounds
-from tests.simulator.exhaustive.citizens import LOST, CitizenState
-from tests.simulator.exhaustive.states import DEAD, SearchEvent, SearchState, StateSpace
-from tests.simulator.world.monitor import Violation
 
 STATES_PER_REPORT = 200
 

@@ -7,7 +7,6 @@ the sender. The same checkers run after each step as in random schedules.
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
-from paxos_ray.core.describe import describe_reply
 from paxos_ray.core.government import Cookie
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.messages import Pulse, Reply
@@ -18,6 +17,7 @@ from tests.simulator.world.base import CitizenSettings, MakeLegislator, World
 from tests.simulator.world.citizen import OpenTicket, SimulatedCitizen
 from tests.simulator.world.describe import ChangeDescriber, describe_pulse
 from tests.simulator.world.monitor import GlobalLog, Monitor
+from tests.simulator.world.protocol_text import describe_reply
 
 SCENARIO_SETTINGS = CitizenSettings(ping=100, timeout=1_000)
 """The default scenario settings, with round numbers for easy arithmetic."""

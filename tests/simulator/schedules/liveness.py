@@ -1,12 +1,12 @@
 """Checks that an island recovers once the faults stop."""
 
-from paxos_ray.core.describe import describe_government
 from paxos_ray.core.government import Government
 from tests.simulator.schedules.drivers import EntryClients, SimulatedCoordinator
 from tests.simulator.schedules.plan import SchedulePlan
 from tests.simulator.world.base import CitizenSettings
 from tests.simulator.world.citizen import OpenTicket, SimulatedCitizen
 from tests.simulator.world.monitor import Violation
+from tests.simulator.world.protocol_text import describe_government
 from tests.simulator.world.random_world import RandomWorld
 
 HEALING_PINGS = 400

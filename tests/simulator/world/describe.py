@@ -2,18 +2,18 @@
 
 from collections.abc import Iterator, Sequence
 
-from paxos_ray.core.describe import (
-    describe_entries,
-    describe_government,
-    describe_register,
-    describe_request,
-)
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Pulse
 from paxos_ray.core.position import Position
 from paxos_ray.recording.replay import entries_after
 from tests.simulator.world.citizen import OpenTicket, SimulatedCitizen
+from tests.simulator.world.protocol_text import (
+    describe_entries,
+    describe_government,
+    describe_register,
+    describe_request,
+)
 
 ROLES = {
     "recorder": "follows",

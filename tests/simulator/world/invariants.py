@@ -3,7 +3,6 @@
 from collections.abc import Callable, Mapping
 from typing import Any, override
 
-from paxos_ray.core.describe import describe_government
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.messages import Register
@@ -11,6 +10,7 @@ from paxos_ray.core.position import Ballot, Position
 from tests.simulator.world.citizen import OpenTicket, SimulatedCitizen
 from tests.simulator.world.government_rules import InvalidChange, change_between
 from tests.simulator.world.monitor import Checker, GlobalLog
+from tests.simulator.world.protocol_text import describe_government
 
 
 class OneEntry(Checker):

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from random import Random
 from typing import override
 
-from paxos_ray.core.describe import describe_replies, describe_reply, describe_request
 from paxos_ray.core.government import Government
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.messages import Envelope, Pulse, Reply
@@ -16,6 +15,7 @@ from tests.simulator.world.base import (
 )
 from tests.simulator.world.citizen import SimulatedCitizen
 from tests.simulator.world.network import Network, NetworkConditions
+from tests.simulator.world.protocol_text import describe_replies, describe_reply, describe_request
 
 
 class RandomWorld(World):

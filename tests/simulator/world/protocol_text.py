@@ -1,7 +1,4 @@
-"""Formats messages, governments and accepted entries as single lines of text.
-
-Logs, transcripts, simulator traces and the viewer all use these functions.
-"""
+"""Formats messages, governments and accepted entries as single lines of text."""
 
 from collections.abc import Iterable
 
