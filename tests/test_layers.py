@@ -47,7 +47,7 @@ PUBLIC |= {"paxos_ray.remote_clients.stored_folder"}
 PUBLIC |= {"paxos_ray.gateway.running", "paxos_ray.gateway.certificate", "paxos_ray.wire.addresses"}
 # A command waits only briefly for its gateway.
 PUBLIC |= {"paxos_ray.remote_clients.island"}
-# Options read paths as the API does. Its public home would load the history checker.
+# Options read paths as the API does.
 PUBLIC |= {"paxos_ray.storage.paths"}
 # Sizes are written as in alarms, and control characters as in logs.
 PUBLIC |= {"paxos_ray.machines.values.reprs"}

@@ -111,11 +111,6 @@ class Teller:
             yield transfer._replace(ended=self._clock(), receipt=receipt, failed=failed)
 
 
-def audit(accounts: Actors[Any], transfers: Iterable[Transfer], limit_s: float) -> list[Check]:
-    """Wait until all credits have arrived, and check the accounts. Raises `TimedOut`."""
-    return check(accounts, read_at_rest(accounts, Deadline(limit_s)), transfers)
-
-
 def check(
     accounts: Actors[Any], statements: Sequence[Statement], transfers: Iterable[Transfer]
 ) -> list[Check]:

@@ -91,8 +91,7 @@ class ChaosClient:
             for number in range(self._load.callers)
         ]
         work.append((self._call_private_counter, f"{self._name}/own"))
-        if self._load.transfers:
-            work.append((self._make_transfers, f"{self._name}/transfers"))
+        work.append((self._make_transfers, f"{self._name}/transfers"))
         threads = [
             threading.Thread(target=self._run_caller, args=(function, name), name=name, daemon=True)
             for function, name in work

@@ -40,12 +40,11 @@ class Load(NamedTuple):
     Attributes:
         run: The prefix of all object names.
         seed: The random seed that determines the calls.
-        callers: The number of threads that make sequential calls to shared objects. An additional
-            thread increments the client's private counter.
+        callers: The number of threads that make sequential calls to shared objects. Two more
+            threads increment the private counter and make transfers between durable actors.
         rate: Calls per second for each thread.
         began_ns: When the run started, on the checker machine's clock.
         seconds: The maximum time that the client runs.
-        transfers: Whether an additional thread makes transfers between durable actors.
     """
 
     run: str
@@ -54,7 +53,6 @@ class Load(NamedTuple):
     rate: float
     began_ns: int
     seconds: float
-    transfers: bool = False
 
 
 class Transfer(NamedTuple):

@@ -184,7 +184,7 @@ class Chaos:
         self._began_ns = time.monotonic_ns()
         per_thread = self._plan.rate / self._plan.clients / (_CALLERS + 1)
         seed, most_s = self._plan.seed, self._plan.seconds + self._plan.extra_s + 3 * HEAL_S
-        load = Load(self._name, seed, _CALLERS, per_thread, self._began_ns, most_s, transfers=True)
+        load = Load(self._name, seed, _CALLERS, per_thread, self._began_ns, most_s)
         pool = ClientPool(
             self._island, load, self._plan.clients, self._target.own_node_id, self._history
         )

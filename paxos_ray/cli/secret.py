@@ -1,11 +1,12 @@
 """Loads a command's island secret from a file, falling back to the environment."""
 
+import json
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import paxos_ray
 from paxos_ray.cli import folders
-from paxos_ray.cli.encodings import decode_with_bom
 
 path: Path | None = None
 """The absolute path of the secret file, if the command was given one."""
@@ -28,10 +29,11 @@ def candidates(content: bytes) -> list[bytes]:
     it.
     """
     whole = _without_line_break(content)
-    text = decode_with_bom(content)
-    if text is None:
-        return [whole]
-    return [_without_line_break(text.encode("utf-8", "surrogatepass")), whole]
+    encoding = json.detect_encoding(content)
+    if encoding in ("utf-8-sig", "utf-16", "utf-32"):  # these have a byte-order mark
+        with suppress(UnicodeDecodeError):
+            return [_without_line_break(content.decode(encoding).encode()), whole]
+    return [whole]
 
 
 def current() -> bytes | None:

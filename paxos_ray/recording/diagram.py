@@ -12,6 +12,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from functools import cache
 from math import inf
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -24,6 +25,12 @@ _STATE = re.compile(r"(leads|stands|follows (.*?)) at (\d+)/(\d+),")
 
 _QUIET = frozenset(("wakeup", "outcomes"))
 """Calls that are shown only if they returned something or changed the state."""
+
+_SHOWN_FIELDS = attrgetter(
+    *("sender", "sent", "line", "kind", "to", "told"),
+    *("recipient", "received", "at", "answer", "answered"),
+)
+"""Returns a message's fields in the order in which the viewer reads them."""
 
 
 @dataclass(slots=True)
@@ -137,47 +144,23 @@ class Diagram:
                 number: {"citizens": seats.citizens, "voters": seats.voters}
                 for number, seats in self.governments.items()
             },
-            "messages": [
-                [
-                    *(
-                        message.sender,
-                        message.sent,
-                        message.line,
-                        message.kind,
-                        message.to,
-                        message.told,
-                    ),
-                    *(
-                        message.recipient,
-                        message.received,
-                        message.at,
-                        message.answer,
-                        message.answered,
-                    ),
-                ]
-                for message in self.messages
-            ],
+            "messages": list(map(_SHOWN_FIELDS, self.messages)),
         }
 
 
-def diagram(files: Sequence[Path], root: Path | None = None) -> Diagram:
+def diagram(files: Sequence[Path]) -> Diagram:
     """Build a space-time diagram from the records of one run.
 
     A truncated last line is ignored.
 
     Args:
         files: The run's record files.
-        root: The directory that file names in the diagram are relative to. By default, only base
-            names are used.
 
     Raises:
         RecordError: A file is not a valid record.
         OSError: A file cannot be read.
     """
-    readers = [
-        _TrackReader(number, path, str(path.relative_to(root)) if root else path.name)
-        for number, path in enumerate(files)
-    ]
+    readers = [_TrackReader(number, path) for number, path in enumerate(files)]
     result = Diagram([reader.track for reader in readers], [])
     requests: dict[tuple[Any, ...], _Request] = defaultdict(lambda: _Request([], []))
     for reader in sorted(readers, key=lambda reader: reader.track.restarts):
@@ -213,7 +196,7 @@ class _Request(NamedTuple):
 class _TrackReader:
     """Reads one record."""
 
-    def __init__(self, number: int, path: Path, name: str) -> None:
+    def __init__(self, number: int, path: Path) -> None:
         self.messages: list[tuple[tuple[Any, ...], Message]] = []
         self.arrivals: list[tuple[tuple[Any, ...], _Arrival]] = []
         self.governments: dict[int, Seats] = {}
@@ -225,7 +208,7 @@ class _TrackReader:
             line = next(lines)
             try:
                 ping, timeout = (line.fields["options"][option] for option in ("ping", "timeout"))
-                self.track = Track(line.fields["id"], name, ping_ms=ping, timeout_ms=timeout)
+                self.track = Track(line.fields["id"], path.name, ping_ms=ping, timeout_ms=timeout)
                 for line in lines:
                     self._read_line(line)
             except Torn:

@@ -212,13 +212,12 @@ for _name in RECORDED:
 class Recording:
     """A factory for recorders that each write one file in a directory.
 
-    Pass it as `make` to a `Schedule` or an `Island`. Call `close` afterward, or use it as a context
+    Call it in place of `Legislator`. Call `close` afterward, or use it as a context
     manager. Files are named after the citizen's ID; later citizens with the same ID use `id.2`,
     `id.3` and so on.
 
     Attributes:
-        failed: The last error from creating or writing a file. A schedule reports it as its own
-            failure.
+        failed: The last error from creating or writing a file.
 
     Raises:
         RecordExists: The directory already contains records.

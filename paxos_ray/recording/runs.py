@@ -1,4 +1,4 @@
-"""Group records into runs, such as a swarm's seeds or separate islands."""
+"""Group records into runs, one for each island."""
 
 import os
 from collections import Counter, defaultdict

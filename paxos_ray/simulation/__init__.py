@@ -22,7 +22,6 @@ from paxos_ray.simulation.histories.counterexample import Window
 from paxos_ray.simulation.histories.history import HistoryRecorder, InvalidHistory, Operation
 from paxos_ray.simulation.histories.linearizability import TooManyOrders, check
 from paxos_ray.simulation.histories.read_guarantees import Broken, check_sessions
-from paxos_ray.storage.paths import local_path
 
 __all__ = [
     "Broken",
@@ -49,7 +48,6 @@ __all__ = [
     "check_sessions",
     "diagram",
     "incidents",
-    "local_path",
     "records",
     "replay",
     "runs",

@@ -2,8 +2,6 @@
 
 import os
 import re
-import resource
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -40,12 +38,6 @@ def thread_time_s(clock: int) -> float | None:
         return time.clock_gettime(clock) if hasattr(time, "pthread_getcpuclockid") else None
     except OSError:
         return None
-
-
-def peak_memory_bytes() -> int:
-    """Return this process's peak memory usage."""
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    return peak if sys.platform == "darwin" else peak * 1024
 
 
 def resident_bytes() -> int | None:

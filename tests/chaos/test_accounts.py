@@ -12,11 +12,13 @@ from paxos_ray.chaos.accounts import (
     Booking,
     Statement,
     Teller,
-    audit,
+    check,
     exact_total,
+    read_at_rest,
     transfers_once,
 )
 from paxos_ray.chaos.random_calls import Transfer
+from paxos_ray.retry import Deadline
 
 BOOKING: Booking = ("t", 0, 1, 5, (7, 8))
 RERUN: Booking = ("t", 0, 1, 5, (9, 9))
@@ -83,6 +85,6 @@ def test_an_audit_of_real_accounts(cls: Any, good: bool, monkeypatch: pytest.Mon
         transfers = list(teller.transfer(group))
         island.kill_hosts()
         transfers += teller.transfer(group)
-        checks = audit(group, transfers, 30.0)
+        checks = check(group, read_at_rest(group, Deadline(30.0)), transfers)
     assert [check.good for check in checks] == [good] * 3, checks
     assert checks[1].says == "6 acknowledged, 0 failed and 0 other transfers"

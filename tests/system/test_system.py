@@ -199,14 +199,6 @@ print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
     assert int(subprocess.check_output([sys.executable, "-c", program], timeout=60)) < 100
 
 
-def test_the_peak_of_memory_is_in_bytes_on_both_systems(monkeypatch: pytest.MonkeyPatch) -> None:
-    usage = resource.getrusage(resource.RUSAGE_SELF)
-    monkeypatch.setattr(resource, "getrusage", lambda _: usage)
-    assert system_resources.peak_memory_bytes() == usage.ru_maxrss * 1024
-    monkeypatch.setattr(sys, "platform", "darwin")
-    assert system_resources.peak_memory_bytes() == usage.ru_maxrss
-
-
 @pytest.mark.usefixtures("either")
 def test_a_process_is_known_until_it_exits(child: subprocess.Popen[bytes]) -> None:
     pid = child.pid

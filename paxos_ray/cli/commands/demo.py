@@ -1,6 +1,7 @@
 """`paxos-ray demo`: counts words on an island and checks that every count is exact."""
 
 import secrets
+import unicodedata
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -19,7 +20,6 @@ from paxos_ray.cli.commands.word_count import (
     chunks,
     sample_text,
 )
-from paxos_ray.cli.encodings import read_text
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import ClusterAddress, Json, Record, number
 from paxos_ray.cli.output.render import (
@@ -45,6 +45,9 @@ if TYPE_CHECKING:
 _CHUNK_WORDS = 2_500
 _TOP = 10
 _WATCHED_S = 40.0  # slow enough to follow in the charts
+_UNICODE = "utf_8", "utf_16", "utf_32", "utf_16_le", "utf_16_be"
+_WINDOWS = "cp1252", "cp1251", "cp1250", "cp1253", "cp1254", "koi8_r", "cp932", "gb18030"
+_MAC = "mac_roman", "mac_cyrillic", "mac_greek", "mac_latin2", "mac_turkish"
 
 
 def demo(
@@ -137,7 +140,8 @@ def _read(files: list[Path], encoding: str | None) -> list[str]:
     texts = []
     for file in files:
         try:
-            text, warning = read_text(file, encoding)
+            content = file.read_bytes()
+            text = content.decode(encoding) if encoding else _decode(file, content)
         except LookupError:
             raise typer.BadParameter(
                 f"unknown encoding {encoding!r}.", param_hint="--encoding"
@@ -146,10 +150,34 @@ def _read(files: list[Path], encoding: str | None) -> list[str]:
             raise CommandError(f"{file} is not in {encoding}: {error}", Exit.USAGE) from None
         except OSError as error:
             raise CommandError(f"{file}: {error.strerror}", Exit.USAGE) from None
-        if warning is not None:
-            say(f"{file} {warning}. If that is wrong, pass --encoding.")
-        texts.append(text)
+        # Files from a Mac may store accents as separate characters.
+        texts.append(unicodedata.normalize("NFC", text))
     return texts
+
+
+def _decode(file: Path, content: bytes) -> str:
+    """Decode UTF-8, even if a few bytes are damaged, or else detect the encoding."""
+    from charset_normalizer import from_bytes  # slow to import
+
+    text = content.decode("utf-8", "ignore")
+    invalid = len(content) - len(text.encode())
+    if "\0" not in text and 2 * invalid <= len(text) - len(text.encode("ascii", "ignore")):
+        if invalid:
+            say(f"{file} has some bytes that are not UTF-8, which are skipped.")
+        return content.decode("utf-8", "replace")
+    legacy = _MAC if b"\r" in content and b"\n" not in content else _WINDOWS
+    names = [*_UNICODE, *legacy]
+    # Ties go to the earlier name. The library's own ranking reads Spanish text as cp1250.
+    best = min(
+        from_bytes(content, cp_isolation=names),
+        key=lambda m: (round(m.chaos, 2), -round(m.coherence, 1), names.index(m.encoding)),
+        default=None,
+    )
+    encoding = legacy[0] if best is None else best.encoding
+    if best is None or not best.bom:
+        guess = f"is not marked as Unicode and is read as {encoding}"
+        say(f"{file} {guess}. If that is wrong, pass --encoding.")
+    return content.decode(encoding, "replace")
 
 
 def findings_json(findings: DemoFindings) -> dict[str, Any]:

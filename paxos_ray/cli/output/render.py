@@ -8,7 +8,6 @@ import json
 import os
 import re
 import sys
-import time
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, redirect_stdout
 from pathlib import Path
@@ -33,7 +32,6 @@ from paxos_ray.machines.values.reprs import CONTROLS_ABOVE_SPACE, escaped
 if TYPE_CHECKING:
     from paxos_ray import Government
 
-MINUTE_S = 60.0
 _UNLIMITED_WIDTH = 1 << 30  # columns
 _CONTROL_IN_JSON = re.compile(f"[{CONTROLS_ABOVE_SPACE}]")  # JSON escapes the others itself
 
@@ -228,20 +226,6 @@ class Progress(rich.progress.Progress):
         """Stop the bar if enabled. Before Rich 14.3, a disabled bar printed a blank line."""
         if not self.disable:
             super().stop()
-
-
-class ProgressLog:
-    """Logs progress once a minute if stderr is not a terminal and so has no progress bar."""
-
-    def __init__(self) -> None:
-        self._due = time.monotonic() + MINUTE_S
-
-    def print_if_due(self, line: str) -> None:
-        """Print `line` if a minute has passed since the last one. Can be called often."""
-        now = time.monotonic()
-        if now >= self._due and not sys.stderr.isatty():
-            self._due = now + MINUTE_S
-            say(line)
 
 
 def write_file(path: Path, text: str) -> None:

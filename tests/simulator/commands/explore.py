@@ -1,5 +1,6 @@
 """`python -m tests.simulator explore`: searches all states of a small simulated island."""
 
+import resource
 import sys
 import time
 from typing import Annotated, Any
@@ -9,8 +10,8 @@ from rich.progress import SpinnerColumn, TextColumn, TimeElapsedColumn
 
 from paxos_ray.cli.exit_codes import Exit
 from paxos_ray.cli.options import Json, number
-from paxos_ray.cli.output.render import Progress, ProgressLog, fields_json, print_json
-from paxos_ray.system.resources import peak_memory_bytes
+from paxos_ray.cli.output.render import Progress, fields_json, print_json
+from tests.simulator.commands.progress_log import ProgressLog
 from tests.simulator.exhaustive import Bounds, Exploration
 from tests.simulator.exhaustive import explore as search
 
@@ -122,7 +123,7 @@ def _json(exploration: Exploration, seconds: float) -> dict[str, Any]:
         **fields_json(exploration, "depth", "frontier", "postures", "steps", "courts"),
         "seconds": round(seconds, 1),
         "states_per_s": round(exploration.states / max(seconds, 1e-3)),
-        "peak_mib": peak_memory_bytes() >> 20,
+        "peak_mib": _peak_memory_bytes() >> 20,
         "finding": finding and fields_json(finding),
     }
 
@@ -142,3 +143,9 @@ def _show(exploration: Exploration, summary: dict[str, Any]) -> None:
         f"states of a citizen; {summary['seconds']:,} s, {summary['states_per_s']:,} states/s, "
         f"{summary['peak_mib']:,} MiB: {end}"
     )
+
+
+def _peak_memory_bytes() -> int:
+    """Return this process's peak memory usage."""
+    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    return peak if sys.platform == "darwin" else peak * 1024

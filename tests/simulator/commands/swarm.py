@@ -17,9 +17,10 @@ from rich.progress import TextColumn, TimeRemainingColumn
 from paxos_ray.cli import options
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import Json, number
-from paxos_ray.cli.output.render import Progress, ProgressLog, fields_json, print_json, write_file
+from paxos_ray.cli.output.render import Progress, fields_json, print_json, write_file
 from paxos_ray.simulation import RecordExists, records
 from paxos_ray.system.resources import usable_cores
+from tests.simulator.commands.progress_log import ProgressLog
 from tests.simulator.schedules.schedule import Summary
 from tests.simulator.seeds import Workload
 from tests.simulator.shrink import PATIENCE, NotFailing, Shrunk, shrink

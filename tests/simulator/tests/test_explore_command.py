@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.cli.output import render
 from paxos_ray.core import election
 from tests.simulator.commands import explore as command
+from tests.simulator.commands import progress_log
 from tests.simulator.exhaustive import Exploration
 
 SMALL = ("explore", "--changes", 0, "--crashes", 0, "--faults", 0, "--entries", 1)
@@ -90,7 +90,7 @@ def test_wrong_usage(program: Callable[..., Any], wrong: tuple[Any, ...]) -> Non
 def test_without_a_terminal_progress_is_printed_as_lines(
     program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(render, "MINUTE_S", 0.0)
+    monkeypatch.setattr(progress_log, "MINUTE_S", 0.0)
     ran = program(*SMALL, "--elections", 0)
     assert ran.code == 0
     assert "states, " in ran.err

@@ -14,13 +14,13 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.cli.output import render
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.recording.files import RecordFile
 from paxos_ray.simulation import records, replay
 from tests.cli.processes import is_running, run_and_signal
 from tests.mutants.catalogue import MUTANTS
 from tests.simulator import swarm
+from tests.simulator.commands import progress_log
 from tests.simulator.commands import swarm as command
 from tests.simulator.commands.swarm import parse_seeds
 from tests.support.soon import until
@@ -378,7 +378,7 @@ def test_a_trace_can_be_combined_with_other_options(
 def test_without_a_terminal_progress_is_printed_as_lines(
     program: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(render, "MINUTE_S", 0.0)
+    monkeypatch.setattr(progress_log, "MINUTE_S", 0.0)
     ran = program("swarm", "--seeds", "1..3", "--jobs", 1)
     assert ran.code == 0
     assert "of 3 schedules" in ran.err
