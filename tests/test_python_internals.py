@@ -42,7 +42,7 @@ from paxos_ray.durable.workflows.futures import RunTask
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.lines.connection import RECEIVE_BYTES, LineEnd
 from paxos_ray.machines.operations import may_deploy
-from paxos_ray.machines.user_code import by_value, pickled_names
+from paxos_ray.machines.user_code import by_value, pickled_names, reducer
 from paxos_ray.machines.user_code.applications import key_of
 from paxos_ray.machines.user_code.by_value import Catalogue, pack, pack_class, pack_function
 from paxos_ray.machines.user_code.changed_classes import FieldMatcher, Mismatch
@@ -537,10 +537,10 @@ def test_a_pickle_can_be_recognised_by_its_opcodes() -> None:
 @pytest.fixture(params=[cloudpickle, ray.cloudpickle], ids=lambda module: module.__name__)
 def pickling(request: pytest.FixtureRequest) -> Iterator[Any]:
     """Each copy of cloudpickle, as the one that the package uses."""
-    before = by_value._pickling
-    by_value.use(request.param)
+    before = reducer._pickling
+    reducer.use_cloudpickle(request.param)
     yield request.param
-    by_value.use(before)
+    reducer.use_cloudpickle(before)
 
 
 SHOP = """
@@ -650,7 +650,7 @@ def test_the_pickle_of_a_class_shows_its_fields_bases_and_members(cls: type) -> 
 
 @pytest.mark.parametrize("name", ["get_price", "Tagged", "State"])
 def test_the_functions_that_make_code_start_with_make(shop: Any, pickling: Any, name: str) -> None:
-    with by_value._by_value():
+    with reducer._by_value():
         make, *_ = pickling.Pickler(BytesIO()).reducer_override(getattr(shop, name))
     assert by_value.makes_code(make.__module__, make.__name__)
 

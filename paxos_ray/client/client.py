@@ -45,7 +45,7 @@ from paxos_ray.machines.level import FIRST, OLDEST_SERVED
 from paxos_ray.machines.operations import Operation, encode_close
 from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.standard.roles import Ends
-from paxos_ray.machines.values.sizes import MAX_NAME_LENGTH
+from paxos_ray.machines.values.limits import MAX_NAME_LENGTH
 from paxos_ray.retry import spawn
 from paxos_ray.system import real_time
 from paxos_ray.wire import calls

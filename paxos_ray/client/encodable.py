@@ -14,10 +14,9 @@ from paxos_ray.machines.operations import (
 )
 from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.standard.roles import Action
-from paxos_ray.machines.values.limits import MAX_BYTES
+from paxos_ray.machines.values.limits import MAX_BYTES, within_name_limit
 from paxos_ray.machines.values.plain_pickle import dumps
 from paxos_ray.machines.values.scalar_types import ATOMS
-from paxos_ray.machines.values.sizes import within_name_limit
 from paxos_ray.wire.errors import InvalidArgument
 
 PLACEHOLDER: Operation = (REGISTRY, "placeholder", ())

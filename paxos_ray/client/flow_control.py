@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from paxos_ray.client import blocking
 from paxos_ray.machines.operations import Operation
-from paxos_ray.machines.values.sizes import memory_of
+from paxos_ray.machines.values.limits import memory_of
 from paxos_ray.procession.wakeup import Wakeup
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import Overloaded

@@ -10,7 +10,7 @@ from paxos_ray.machines.actors.schema.retention_rows import (
     DEFAULT_KEEP_S,
 )
 from paxos_ray.machines.errors import UnknownObject
-from paxos_ray.machines.user_code.reducer import Observer, observing, on_packed
+from paxos_ray.machines.user_code.reducer import Observer, on_packed
 from paxos_ray.machines.values.checks import Duration, flag, seconds, text
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -303,7 +303,7 @@ class IslandActors(IslandObjects):
             )
             if env_file is not None:
                 wanted = wanted._replace(variables=read_variables(checked_paths(env_file), {}))
-            with observing(on_packed, self._on_packed):
+            with on_packed.set(self._on_packed):
                 return deploy(self._client, name, wanted, limit_s, progress)
         passed = {setting: value for setting, value in settings.items() if value is not None}
         needs_class = args or kwargs or migrate or adopt_environment or source is not None

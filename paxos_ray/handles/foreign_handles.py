@@ -14,7 +14,8 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandClient, IslandId
 from paxos_ray.machines.classes.running_method import in_workflow
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.user_code.by_value import Reduce, pack_with_code, refuse_object_ref
+from paxos_ray.machines.user_code.by_value import pack_with_code, refuse_object_ref
+from paxos_ray.machines.user_code.reducer import Reduce
 
 log = logging.getLogger("paxos_ray")
 

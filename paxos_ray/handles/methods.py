@@ -46,7 +46,7 @@ from paxos_ray.machines.operations import REGISTRY, Operation, unqualified
 from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.user_code.digests.structural_digest import result_size
 from paxos_ray.machines.values.checks import Duration, milliseconds, seconds
-from paxos_ray.machines.values.sizes import MAX_NAME_LENGTH
+from paxos_ray.machines.values.limits import MAX_NAME_LENGTH
 from paxos_ray.system import real_time
 from paxos_ray.wire.errors import InvalidArgument, IslandError, Overloaded, PaxosError
 

@@ -26,7 +26,7 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replica.long_answers import LongAnswer, answer_query, limit_size
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.replies import Reply, encode_replies, write_replies
-from paxos_ray.machines.values.sizes import heft_of
+from paxos_ray.machines.values.limits import heft_of
 from paxos_ray.serving.pauses import with_pauses
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import PickleSink, is_long, reply_version, seal, unseal

@@ -25,7 +25,7 @@ from ray.runtime_env import RuntimeEnv
 from ray.util.placement_group import PlacementGroup
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from paxos_ray.machines.user_code import by_value
+from paxos_ray.machines.user_code import reducer
 from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.user_code.reductions.definitions import reduce_annotated
 from paxos_ray.retry import Deadline
@@ -777,7 +777,7 @@ def share_cloudpickle() -> None:
     """
     from ray import cloudpickle
 
-    by_value.use(cloudpickle)
+    reducer.use_cloudpickle(cloudpickle)
 
 
 def is_serializing_value() -> bool:

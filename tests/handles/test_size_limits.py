@@ -11,7 +11,7 @@ from paxos_ray import TooLarge, UnknownObject, context, step, workflow
 from paxos_ray.client import client as client_module
 from paxos_ray.client import encodable
 from paxos_ray.machines.replica.replica import Replica
-from paxos_ray.machines.values import limits, sizes
+from paxos_ray.machines.values import limits
 from tests.support.soon import SOON_S
 
 NAME_LENGTH = 1_000_000
@@ -20,7 +20,7 @@ NAME_LENGTH = 1_000_000
 @pytest.fixture
 def low_limit(monkeypatch):
     """Keeps the tests quick."""
-    for module in (limits, sizes, encodable):
+    for module in (limits, encodable):
         monkeypatch.setattr(module, "MAX_BYTES", 2 << 20)
 
 

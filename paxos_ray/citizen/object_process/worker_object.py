@@ -22,7 +22,7 @@ from paxos_ray.machines.classes.upgrade import Successor
 from paxos_ray.machines.context import Event, Reading
 from paxos_ray.machines.errors import describe
 from paxos_ray.machines.replies import ERROR, Reply
-from paxos_ray.machines.values.sizes import heft_of
+from paxos_ray.machines.values.limits import heft_of
 
 LARGE_RESULT_BYTES = 1 << 20
 """Larger values (see `heft_of`) take milliseconds to pickle."""

@@ -91,7 +91,7 @@ def digest_of(value: Any, deep_classes: bool = True) -> str:
 
     If `deep_classes` is false, classes contribute only their names.
     """
-    reader = ActorCodeReader(cyclic=True, deep=True)
+    reader = ActorCodeReader()
     reader.deep_classes = deep_classes
     digest, _ = examine_class(value, reader)
     return digest

@@ -126,7 +126,7 @@ def describe_code(
     """
     name = cls.__qualname__
     check_class(cls, args, kwargs)
-    reader = ActorCodeReader(cyclic=True, deep=True)
+    reader = ActorCodeReader()
     try:
         code = pack_for_hosts([cls], BytesIO(), reduce_deployed)
         arguments = pack((args, kwargs), reduce=reduce_argument)
@@ -278,9 +278,8 @@ def stored_version(
     """Return the fingerprint that `current` uses or will use for this code. See `versions`."""
     if lacks_local_values(code):  # earlier releases never deployed such code
         return version_of(current, [code["fingerprint"]], code["parts"])
-    reader = partial(ActorCodeReader, cyclic=True, deep=True)
     with including_package_of(cls):
-        own = list(fingerprints((cls, tuple(args), dict(kwargs)), reader))
+        own = list(fingerprints((cls, tuple(args), dict(kwargs)), ActorCodeReader))
     return version_of(current, own, code["parts"])
 
 

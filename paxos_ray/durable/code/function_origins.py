@@ -22,9 +22,10 @@ from paxos_ray.machines.user_code.bytecode import (
     assignments,
     global_names,
     imported_by,
-    nested_code,
+    names_in,
 )
 from paxos_ray.machines.user_code.digests.structural_digest import cell_content
+from paxos_ray.machines.user_code.reductions.common import attributes_of
 from paxos_ray.machines.user_code.user_modules import is_user_module
 
 _DEPTHS: Final = 6, 4, 2  # a digest uses the greatest reference depth that fits the budget
@@ -157,7 +158,7 @@ def _definitions_of(function: Any) -> list[Any]:
     if isinstance(function, partial):  # its components are read separately
         return []
     is_named = isinstance(function, FunctionType | BuiltinFunctionType | type)
-    return [function if is_named or "__wrapped__" in _attributes(function) else type(function)]
+    return [function if is_named or "__wrapped__" in attributes_of(function) else type(function)]
 
 
 def _digest_of(definition: Any) -> bytes:
@@ -231,7 +232,7 @@ class _ContentReader:
         scope = value.__globals__
         self._spend(len(code.co_code) // 20)
         constants = set(global_names(code)) - assignments(code).globals
-        attributes = {name for each in nested_code(code) for name in each.co_names}
+        attributes = names_in(code)
         held = []
         # A step's own closure variables differ between runs and are treated as its arguments.
         if value is not self._root or "<" not in value.__qualname__:
@@ -246,7 +247,7 @@ class _ContentReader:
 
     def _instance(self, value: Any, depth: int) -> object:
         kind = type(value)
-        attributes = _attributes(value)
+        attributes = dict(attributes_of(value))
         if "__wrapped__" in attributes:
             return self._content(attributes["__wrapped__"], depth - 1)
         if issubclass(kind, Identified):
@@ -268,13 +269,6 @@ class _ContentReader:
 
     def _is_own(self, module: str | None) -> bool:
         return is_user_module(module) or _package(module or "") == self._package
-
-
-def _attributes(value: Any) -> Mapping[str, Any]:
-    """Return an object's `__dict__` without triggering a lazy proxy."""
-    with suppress(AttributeError):
-        return dict(object.__getattribute__(value, "__dict__"))
-    return {}
 
 
 @lru_cache(maxsize=4096)

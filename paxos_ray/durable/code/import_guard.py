@@ -6,6 +6,7 @@ therefore checked before a run wakes up, before each step attempt and on each im
 
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import NamedTuple, NoReturn
 
@@ -138,10 +139,6 @@ def watch_imports(modules: Iterable[str]) -> None:
 
 
 def _digest_on_disk(module: str) -> str | None:
-    token = _is_reading.set(True)
-    try:
+    with _is_reading.set(True), suppress(Exception):  # importing the module would fail too
         return file_digest(module)
-    except Exception:  # noqa: BLE001 - importing the module would fail too
-        return None
-    finally:
-        _is_reading.reset(token)
+    return None

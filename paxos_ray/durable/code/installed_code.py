@@ -10,7 +10,6 @@ import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import partial
 from hashlib import blake2b
 from importlib.util import find_spec
 from itertools import accumulate
@@ -216,7 +215,7 @@ def _fits_digests(deployment: Deployed, cls: type, arguments: Arguments) -> bool
         reach = Reach(roots, companions)
         changed = differences(deployment["parts"], reach.parts())
         suspects = [(name, value) for name, value in reach.candidates() if name in changed]
-        own = fingerprints(roots, partial(ActorCodeReader, cyclic=True, deep=True))
+        own = fingerprints(roots, ActorCodeReader)
         has_fingerprint = fingerprint_in(deployment["fingerprint"]) in own
         if has_fingerprint and not suspects:
             return True
@@ -233,7 +232,7 @@ class _NameReader(ActorCodeReader):
     """Collects the `names` in everything that a part's digest covers."""
 
     def __init__(self, part: str, value: Any) -> None:
-        super().__init__(cyclic=True, deep=True)
+        super().__init__()
         self.names = {part.rpartition(":")[2]}
         self.of(value)
         self.names.update(cls.__name__ for cls in self.classes)

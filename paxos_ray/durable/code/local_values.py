@@ -9,8 +9,7 @@ mocks anyway (see `testing.local.patches`), so the pickle only has to keep the v
 """
 
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from types import CellType, FunctionType, ModuleType
 from typing import Any, Final
@@ -83,14 +82,9 @@ class LocalValues:
 _local_values: ContextVar[LocalValues | None] = ContextVar("paxos_ray local values", default=None)
 
 
-@contextmanager
-def leaving_out(values: LocalValues) -> Iterator[None]:
+def leaving_out(values: LocalValues) -> AbstractContextManager[object]:
     """Make `local_name` and `reduce_deployed` use `values` within the `with` block."""
-    token = _local_values.set(values)
-    try:
-        yield
-    finally:
-        _local_values.reset(token)
+    return _local_values.set(values)
 
 
 def local_name(value: Any) -> Key | None:

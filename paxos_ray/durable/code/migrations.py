@@ -457,4 +457,4 @@ class _TextReader(ActorCodeReader):
 
 
 def _digest_of_text(value: Any) -> str:
-    return examine_class(value, _TextReader(cyclic=True, deep=True))[0]
+    return examine_class(value, _TextReader())[0]

@@ -10,7 +10,12 @@ from paxos_ray.durable.code.deployment import functions_of
 from paxos_ray.durable.code.versions import differences
 from paxos_ray.durable.data.deployment_fields import Code, Deployed, source_of
 from paxos_ray.machines.classes.deployed_class import companion_classes
-from paxos_ray.machines.user_code.bytecode import assignments, global_names, nested_code
+from paxos_ray.machines.user_code.bytecode import (
+    assignments,
+    closure_of,
+    global_names,
+    names_in,
+)
 from paxos_ray.machines.user_code.checks.class_survey import Survey, survey_of
 from paxos_ray.machines.user_code.digests.structural_digest import (
     ABSENT,
@@ -106,14 +111,14 @@ def _names_in(survey: Survey) -> Iterator[tuple[Any, str]]:
             yield function.__globals__, name
             value = function.__globals__.get(name)
             if type(value) is ModuleType and is_user_module(value.__name__):
-                members = {each for inner in nested_code(code) for each in inner.co_names}
+                members = names_in(code)
                 yield from ((vars(value), each) for each in members if each in vars(value))
 
 
 def _value_of(owner: Any, name: str) -> Any:
     if type(owner) is not FunctionType:
         return (vars(owner) if isinstance(owner, type) else owner).get(name, ABSENT)
-    cells = dict(zip(owner.__code__.co_freevars, owner.__closure__ or (), strict=True))
+    cells = closure_of(owner)
     return cell_content(cells[name]) if name in cells else getattr(owner, name, ABSENT)
 
 

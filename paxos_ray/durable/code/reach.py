@@ -16,8 +16,8 @@ from paxos_ray.durable.code.code_reader import ActorCodeReader, digest_of
 from paxos_ray.durable.code.late_imports import import_part, late_modules
 from paxos_ray.durable.data.deployment_fields import Parts
 from paxos_ray.machines.user_code.annotations import annotations_of
-from paxos_ray.machines.user_code.bytecode import nested_code
-from paxos_ray.machines.user_code.digests.fingerprint import CACHED, enclosed_functions
+from paxos_ray.machines.user_code.bytecode import CACHED, names_in
+from paxos_ray.machines.user_code.digests.fingerprint import enclosed_functions
 from paxos_ray.machines.user_code.layouts import layout_of
 from paxos_ray.machines.user_code.reductions.process_values import is_generator, reduce_fresh
 from paxos_ray.machines.user_code.user_modules import is_user_module
@@ -35,7 +35,7 @@ class Reach(ActorCodeReader):
     """
 
     def __init__(self, roots: tuple[Any, ...], companions: Iterable[type]) -> None:
-        super().__init__(cyclic=True, deep=True)
+        super().__init__()
         self.related: dict[type, None] = {}
         """The classes that appear in annotations, and their subclasses."""
         self.seeded: set[str] = set()
@@ -153,7 +153,7 @@ class Reach(ActorCodeReader):
         if not is_user_module(function.__module__):
             return b""
         self._functions.append(function)
-        names = {name for code in nested_code(function.__code__) for name in code.co_names}
+        names = names_in(function.__code__)
         self._names |= names
         if names & {"getattr", "vars"}:
             used = (function.__globals__.get(name) for name in names)

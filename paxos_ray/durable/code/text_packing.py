@@ -26,7 +26,7 @@ from paxos_ray.durable.code.code_reader import ActorCodeReader
 from paxos_ray.machines.user_code import text_loading
 from paxos_ray.machines.user_code.applications import Application, is_named, key_of
 from paxos_ray.machines.user_code.by_value import Catalogue, pack
-from paxos_ray.machines.user_code.bytecode import assignments, global_names, nested_code
+from paxos_ray.machines.user_code.bytecode import assignments, global_names, names_in
 from paxos_ray.machines.user_code.digests.structural_digest import cell_content, examine_class
 from paxos_ray.machines.user_code.function_text import (
     NO_FILE,
@@ -216,7 +216,7 @@ class TextPacker:
         return _Part(reduction, (_structure(ast.parse(text)), variables))
 
     def _variables_of(self, code: CodeType, namespace: Namespace) -> dict[str, Any]:
-        attributes = {name for inner in nested_code(code) for name in inner.co_names}
+        attributes = names_in(code)
         names = (name for name in global_names(code) if name not in _place_of(namespace))
         return {n: self._variable(namespace, n, attributes) for n in names if n in namespace}
 
@@ -274,7 +274,7 @@ class _PartReader(ActorCodeReader):
     deep_classes = False
 
     def __init__(self, part_for: Callable[[Any], _Part | None]) -> None:
-        super().__init__(cyclic=True, deep=True)
+        super().__init__()
         self._part_for = part_for
 
     def _parts(self, value: Any) -> bytes:

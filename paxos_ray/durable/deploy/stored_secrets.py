@@ -14,9 +14,9 @@ from paxos_ray.durable.data.deployment_fields import Code
 from paxos_ray.machines.classes.deployed_class import is_secret, secret_types
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass
 from paxos_ray.machines.user_code.by_value import pack_with_code
-from paxos_ray.machines.user_code.bytecode import global_names
+from paxos_ray.machines.user_code.bytecode import closure_of, global_names
 from paxos_ray.machines.user_code.checks.class_survey import NamedValue, survey_of
-from paxos_ray.machines.user_code.checks.constant_finder import cells, defaults_of
+from paxos_ray.machines.user_code.checks.constant_finder import defaults_of
 from paxos_ray.machines.user_code.digests.structural_digest import cell_content
 from paxos_ray.machines.user_code.user_modules import is_user_module
 
@@ -183,7 +183,7 @@ def _variables_of(owner: Any) -> Iterator[NamedValue]:
                 yield NamedValue(value, f"the class attribute `{owner.__qualname__}.{name}`")
     else:
         yield from _globals(owner.__globals__, global_names(owner.__code__))
-        around = {name: cell_content(cell) for name, cell in cells(owner).items()}
+        around = {name: cell_content(cell) for name, cell in closure_of(owner).items()}
         for name, value in (around | defaults_of(owner) | vars(owner)).items():
             yield NamedValue(value, f"the variable `{name}` of `{owner.__qualname__}`")
 

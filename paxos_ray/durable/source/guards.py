@@ -5,12 +5,15 @@ import sqlite3
 import sys
 from collections.abc import Callable
 from functools import wraps
-from traceback import walk_stack
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
 from paxos_ray.durable.source.folders import FOLDER_PREFIX
-from paxos_ray.machines.user_code.applications import VERSION_PACKAGE, member_of
+from paxos_ray.machines.user_code.applications import (
+    VERSION_PACKAGE,
+    is_importing_stored_version,
+    member_of,
+)
 from paxos_ray.system.process_changes import replace
 
 _CONNECTORS: Final = (
@@ -62,7 +65,8 @@ def _checking_receivers(connect: Callable[..., Any]) -> Callable[..., Any]:
     def checked(*args: Any, **kwargs: Any) -> Any:
         receiver = next(filter(_is_earlier_function, (*args[1:], *kwargs.values())), None)
         is_unique = kwargs.get("dispatch_uid")  # Django then keeps the first receiver
-        if receiver and args and not is_unique and _is_importing() and _is_common(args[0]):
+        is_added = receiver and args and not is_unique
+        if is_added and is_importing_stored_version() and _is_common(args[0]):
             raise RuntimeError(
                 f"{getattr(receiver, '__name__', receiver)} would be called once for each version"
             )
@@ -73,12 +77,6 @@ def _checking_receivers(connect: Callable[..., Any]) -> Callable[..., Any]:
 
 def _is_earlier_function(value: Any) -> bool:
     return callable(value) and str(getattr(value, "__module__", "")).startswith(VERSION_PACKAGE)
-
-
-def _is_importing() -> bool:
-    frames = (each for each, _ in walk_stack(sys._getframe()))  # noqa: SLF001 - documented
-    modules = (each.f_globals for each in frames if each.f_code.co_name == "<module>")
-    return any(str(each.get("__name__")).startswith(VERSION_PACKAGE) for each in modules)
 
 
 def _is_common(signal: object) -> bool:

@@ -7,7 +7,6 @@ import threading
 import traceback
 from collections.abc import Callable, Iterable
 from functools import cache, partial
-from inspect import currentframe
 from types import ModuleType
 from typing import Final, NamedTuple, override
 from weakref import WeakKeyDictionary
@@ -25,6 +24,7 @@ from paxos_ray.machines.errors import InvalidClass, UnknownObject, format_error
 from paxos_ray.machines.user_code.applications import (
     Application,
     member_of,
+    running_imports,
     with_ordinary_names,
     without_inputs,
 )
@@ -92,9 +92,7 @@ def note_imported_source(group: str, record: SourceRecord) -> None:
     Its embedded islands, test islands and run checks then use its own modules, including any mocks.
     """
     module = sys.modules[record.module]
-    frames = (frame for frame, _ in traceback.walk_stack(currentframe()))
-    names = (f.f_globals.get("__name__", "") for f in frames if f.f_code.co_name == "<module>")
-    importing = frozenset((record.module, *names))
+    importing = frozenset((record.module, *(name for name, _ in running_imports())))
     _deployed[group, record.module, record.qualname] = _Deployed(record.digest, module, importing)
 
 

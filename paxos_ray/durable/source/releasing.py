@@ -251,7 +251,7 @@ class _ArgumentReader(ActorCodeReader):
     """Reads arguments, identifying the application's classes and functions by name."""
 
     def __init__(self, application: Application) -> None:
-        super().__init__(cyclic=True, deep=True)
+        super().__init__()
         self._application = application
 
     def _class(self, cls: type) -> bytes:

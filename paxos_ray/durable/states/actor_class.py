@@ -77,7 +77,7 @@ from paxos_ray.machines.errors import (
     format_error,
 )
 from paxos_ray.machines.user_code.applications import Application, Key
-from paxos_ray.machines.user_code.by_value import Reduce, pack, unpack, using
+from paxos_ray.machines.user_code.by_value import pack, unpack, using
 from paxos_ray.machines.user_code.changed_classes import Mismatch
 from paxos_ray.machines.user_code.checks.unfaithful_pickles import UnfaithfulPickle
 from paxos_ray.machines.user_code.database_rows import has_row_library
@@ -85,6 +85,7 @@ from paxos_ray.machines.user_code.exceptions import TASK_MARK, as_task_error, ra
 from paxos_ray.machines.user_code.field_defaults import field_defaults_of
 from paxos_ray.machines.user_code.layouts import Layout
 from paxos_ray.machines.user_code.loader import CODE_MARK
+from paxos_ray.machines.user_code.reducer import Reduce
 from paxos_ray.machines.user_code.reductions.common import attributes_of
 
 

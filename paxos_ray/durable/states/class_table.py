@@ -4,7 +4,7 @@ import builtins
 import sys
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from functools import cache, reduce
+from functools import reduce
 from importlib import import_module
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
@@ -17,7 +17,7 @@ from paxos_ray.durable.states.state_pickling import DeployedClassLoader
 from paxos_ray.machines.user_code.annotations import repair_class
 from paxos_ray.machines.user_code.applications import Key, key_of
 from paxos_ray.machines.user_code.by_value import keep_pickle
-from paxos_ray.machines.user_code.bytecode import imported_by
+from paxos_ray.machines.user_code.bytecode import CACHED, imported_by, in_file
 from paxos_ray.machines.user_code.checks.constant_identity import storing_warning
 from paxos_ray.machines.user_code.digests.structural_digest import examine_class
 from paxos_ray.machines.user_code.loader import load_class
@@ -25,7 +25,7 @@ from paxos_ray.machines.user_code.reducer import on_loaded
 from paxos_ray.machines.user_code.user_modules import is_user_module
 
 _READ_IN_FULL = (type, FunctionType, dict, list, tuple, set, frozenset)
-_FUNCTIONS = (FunctionType, type(cache(len)))
+_FUNCTIONS = (FunctionType, CACHED)
 _MAX_COMPARED = 32  # pickles per class; each program produces its own
 
 
@@ -194,13 +194,6 @@ class ClassTable:
         return view
 
 
-def _labelled(code: CodeType, label: str) -> CodeType:
-    if code.co_filename.startswith("<"):  # generated code, which is recognized by that name
-        return code
-    constants = (_labelled(c, label) if type(c) is CodeType else c for c in code.co_consts)
-    return code.replace(co_filename=code.co_filename + label, co_consts=tuple(constants))
-
-
 class _ModuleView:
     """A module proxy that resolves attributes through `ClassTable.member`."""
 
@@ -242,8 +235,9 @@ class _Loader(DeployedClassLoader):
             return found
 
         def make(code: CodeType, scope: dict[str, Any], *rest: Any) -> FunctionType:
-            if self._table.label:
-                code = _labelled(code, self._table.label)
+            # Generated code is recognized by its file name.
+            if self._table.label and not code.co_filename.startswith("<"):
+                code = in_file(code, code.co_filename + self._table.label)
             if not any(imported_by(code, scope.get("__package__"))):
                 return found(code, scope, *rest)  # type: ignore[no-any-return]
             self.importing.append(scope)

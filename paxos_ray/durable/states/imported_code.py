@@ -94,21 +94,9 @@ class ImportedCode(LoadedCode):
         return is_local and self.known_class(key_of(cls)) is not cls
 
     @override
-    def reduce_function(self, function: FunctionType) -> None:
-        """Return None, since application functions are stored by name."""
-
-    @override
-    def reduce_for_step(self, value: Any) -> None:
-        """Return None, since a detached step's process imports the same files."""
-
-    @override
     def load_function(self, packed: bytes) -> Any:
         builtins = vars(self._application.module(self._module))["__builtins__"]
         return load_migration(packed, partial(unpack, catalogue=self.catalogue), builtins)
-
-    @override
-    def lend_names(self) -> None:
-        """Do nothing, since pickle can already find imported code."""
 
     def _current_class(self, key: Key, packed: bytes) -> type:
         """Resolve a class in state or arguments to the current class. Raises `LookupError`."""

@@ -8,7 +8,6 @@ import re
 import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
-from io import BytesIO
 from types import FunctionType
 from typing import Any, Protocol
 
@@ -60,15 +59,17 @@ class LoadedCode(Protocol):
 
     def reduce_function(self, function: FunctionType) -> tuple[Any, ...] | None:
         """Return a custom reduction for a stored function, if it needs one."""
+        return None  # a copy is pickled by value, and an application's function by name
 
     def reduce_for_step(self, value: Any) -> tuple[Any, ...] | None:
         """Return a custom reduction for a value sent to a detached step, if it needs one."""
+        return None  # the step's process imports the same files
 
     def load_function(self, packed: bytes) -> Any:
         """Load a migration function. Unpickling errors propagate."""
 
     def lend_names(self) -> None:
-        """Expose this code to standard pickle. The process must run no other deployment."""
+        """Let standard pickle find copied code. The process must run no other deployment."""
 
 
 def check_not_moved(cls: type, former_packages: Collection[str]) -> type:
@@ -90,6 +91,14 @@ def describe_moved(module: str, name: str) -> str:
         f"the module {module} does not define the class {name} in this version. If the class was "
         "moved or renamed, keep its old name as an alias in that module until no stored value "
         "uses it"
+    )
+
+
+def describe_removed(actor: str, name: str) -> str:
+    """Return the error message for a stored value whose class the pickled code no longer has."""
+    return (
+        f"the module of {actor} no longer has the class {name}. Keep the class until no stored "
+        "state contains an instance of it"
     )
 
 
@@ -128,7 +137,7 @@ class AnswerLoader:
             return self.load(bytes(packed), buffers)
         if not self._meets_versions:
             return loads_in_place(packed, buffers=buffers)
-        loader = Unpickler(BytesIO(packed), buffers=buffers)
+        loader = Unpickler(packed, buffers)
         value = loader.load()
         parts: Iterable[Any] = loader.memo.copy().values()
         if any(isinstance(part, type) and self._is_foreign(part) for part in parts):

@@ -2,7 +2,7 @@
 
 import builtins
 from collections.abc import Mapping
-from functools import cache, partial, wraps
+from functools import partial, wraps
 from io import BytesIO
 from types import FunctionType
 from typing import Any, Final, override
@@ -16,7 +16,12 @@ from paxos_ray.durable.code.local_values import is_mock, lacks_local_values
 from paxos_ray.durable.code.program_code import ProgramCode
 from paxos_ray.durable.data.deployment_fields import Deployed, is_guarded, layouts_of
 from paxos_ray.durable.states.class_table import UnequalConstant
-from paxos_ray.durable.states.loaded_code import LoadedCode, check_not_moved, imported_class
+from paxos_ray.durable.states.loaded_code import (
+    LoadedCode,
+    check_not_moved,
+    describe_removed,
+    imported_class,
+)
 from paxos_ray.durable.states.state_pickling import (
     DeployedClassLoader,
     has_finalizer,
@@ -24,6 +29,7 @@ from paxos_ray.durable.states.state_pickling import (
 )
 from paxos_ray.machines.user_code.applications import Key, is_named, key_of
 from paxos_ray.machines.user_code.by_value import Catalogue, class_of_caller, resolve
+from paxos_ray.machines.user_code.bytecode import CACHED
 from paxos_ray.machines.user_code.checks.class_survey import Survey
 from paxos_ray.machines.user_code.checks.constant_identity import storing_warning
 from paxos_ray.machines.user_code.checks.shared_values import ClassGuard, GlobalValueWatch
@@ -33,7 +39,7 @@ from paxos_ray.machines.user_code.outlines import error_stand_in, is_outline
 from paxos_ray.machines.user_code.text_loading import load_migration
 from paxos_ray.machines.user_code.user_modules import MAIN_MODULES, is_user_module
 
-_FUNCTIONS: Final = (FunctionType, type(cache(len)))
+_FUNCTIONS: Final = (FunctionType, CACHED)
 _LOAN_S: Final = 60.0  # a detached step's thread loads its call immediately
 
 _lent: WeakValueDictionary[int, Any] = WeakValueDictionary()
@@ -128,10 +134,6 @@ class OwnCode(LoadedCode):
     def load_function(self, packed: bytes) -> Any:
         return load_migration(packed, self._load_with_own_classes, vars(builtins))
 
-    @override
-    def lend_names(self) -> None:
-        """Do nothing, since pickle can already find the program's code."""
-
     def _load_with_own_classes(self, packed: bytes) -> Any:
         return DeployedClassLoader(packed, self.known_class).load()
 
@@ -153,10 +155,7 @@ class OwnCode(LoadedCode):
         if cls is None and is_outline(packed):
             cls = error_stand_in(packed, self.find_class)
         if cls is None and not packed:
-            raise LookupError(
-                f"the module of {self._deployment['class']} no longer has the class {name}. Keep "
-                "the class until no stored state contains an instance of it"
-            )
+            raise LookupError(describe_removed(self._deployment["class"], name))
         if cls is not None:
             return cls
         cls = class_of_caller(key, packed, partial(load_class, known=self.known_class))

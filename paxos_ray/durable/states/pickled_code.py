@@ -30,7 +30,7 @@ from paxos_ray.durable.data.deployment_fields import (
     layouts_of,
 )
 from paxos_ray.durable.states.class_table import ClassTable
-from paxos_ray.durable.states.loaded_code import LoadedCode, check_not_moved
+from paxos_ray.durable.states.loaded_code import LoadedCode, check_not_moved, describe_removed
 from paxos_ray.durable.states.state_pickling import (
     has_finalizer,
     named_functions,
@@ -43,7 +43,7 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.user_code.applications import Key, key_of, member_of
 from paxos_ray.machines.user_code.by_value import Catalogue, class_of_caller
-from paxos_ray.machines.user_code.bytecode import global_names, nested_code
+from paxos_ray.machines.user_code.bytecode import global_names, names_in
 from paxos_ray.machines.user_code.checks.class_survey import Survey, survey_of
 from paxos_ray.machines.user_code.checks.shared_values import ClassGuard, GlobalValueWatch
 from paxos_ray.machines.user_code.digests.structural_digest import examine_class
@@ -128,10 +128,6 @@ class PickledCode(LoadedCode):
         return is_other and not self._ids.is_of_other_code(cls)
 
     @override
-    def reduce_function(self, function: FunctionType) -> None:
-        """Return None, since a deployed function is a copy and is already pickled by value."""
-
-    @override
     def reduce_for_step(self, value: Any) -> tuple[Any, ...] | None:
         return reduce_named(value, self._named_functions)
 
@@ -179,10 +175,7 @@ class PickledCode(LoadedCode):
         if cls is None and is_outline(packed):
             return error_stand_in(packed, self.find_class) or self._class_for_outline(key, packed)
         if cls is None and not packed:
-            raise LookupError(
-                f"the module of {self._deployment['class']} no longer has the class {name}. Keep "
-                "the class until no stored state contains an instance of it"
-            )
+            raise LookupError(describe_removed(self._deployment["class"], name))
         if not cls:
             cls = self._table.add(key, packed)
         return cls
@@ -258,7 +251,7 @@ def _differing_variables(survey: Survey) -> Iterator[str]:
         scope = function.__globals__
         used = {name: scope[name] for name in global_names(function.__code__) if name in scope}
         by_module.setdefault(scope.get("__name__", ""), {}).update(used)
-        attributes = {name for code in nested_code(function.__code__) for name in code.co_names}
+        attributes = names_in(function.__code__)
         for module in used.values():
             if type(module) is ModuleType:
                 members = {name: vars(module)[name] for name in attributes if name in vars(module)}

@@ -14,7 +14,7 @@ from paxos_ray.durable.states.state_buffers import Buffers
 from paxos_ray.durable.states.state_pickling import as_state
 from paxos_ray.durable.states.state_splitting import BuffersTooLarge, Packed, PickleTooLarge
 from paxos_ray.machines.errors import CannotSnapshot, TooLarge, format_error
-from paxos_ray.machines.user_code.by_value import Reduce
+from paxos_ray.machines.user_code.reducer import Reduce
 from paxos_ray.machines.user_code.reductions.common import attributes_of
 
 

@@ -10,8 +10,8 @@ import itertools
 import sys
 from abc import ABCMeta
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from enum import Enum
 from functools import lru_cache, partial
@@ -169,14 +169,9 @@ class _StateReader(GraphReader):
         return super()._object(value) + self._state(extras_of(value))
 
 
-@contextmanager
-def without_extras() -> Iterator[None]:
+def without_extras() -> AbstractContextManager[object]:
     """Omit extras from pickles and digests for the duration of a `with` block."""
-    token = stores_extras.set(False)
-    try:
-        yield
-    finally:
-        stores_extras.reset(token)
+    return stores_extras.set(False)
 
 
 def may_have_extras(value: Any) -> bool:
@@ -326,11 +321,8 @@ def as_state[T](work: Callable[[Any], T], argument: Any) -> T:
     During the call, `__getstate__` and `__setstate__` cannot access collection items, because the
     items are not part of the state.
     """
-    token = being_pickled.set(True)
-    try:
+    with being_pickled.set(True):
         return work(argument)
-    finally:
-        being_pickled.reset(token)
 
 
 keep_names(__name__)

@@ -76,7 +76,7 @@ _ROW_WARNING: Final = (
 
 
 class StateReducer:
-    """Reduces each non-plain value in a state. See `by_value.Reduce`."""
+    """Reduces each non-plain value in a state. See `reducer.Reduce`."""
 
     def __init__(self, code: LoadedCode, warn: Callable[[str], None]) -> None:
         self._code = code

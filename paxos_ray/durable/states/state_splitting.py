@@ -19,7 +19,8 @@ from paxos_ray.durable.data.buffer_index import CHUNK_BYTES
 from paxos_ray.durable.states.buffer_reducers import BufferReducer, buffer_reducer
 from paxos_ray.durable.states.state_buffers import Buffers, LiveBuffers
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.user_code.by_value import Catalogue, Reduce, pack
+from paxos_ray.machines.user_code.by_value import Catalogue, pack
+from paxos_ray.machines.user_code.reducer import Reduce
 
 MAX_BUFFER_BYTES: Final = 1 << 30
 """The limit on the total size of an actor's out-of-band buffers."""

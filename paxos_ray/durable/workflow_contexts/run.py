@@ -45,7 +45,7 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.values.checks import text
-from paxos_ray.machines.values.sizes import within_name_limit
+from paxos_ray.machines.values.limits import within_name_limit
 from paxos_ray.released_names import keep_names
 
 

@@ -34,7 +34,7 @@ from paxos_ray.handles.sending import Call
 from paxos_ray.machines.classes.decorators import ON_FAILURE_MARK, PINNED, WORKFLOW_MARK
 from paxos_ray.machines.errors import InvalidClass, NoContext
 from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, text
-from paxos_ray.machines.values.sizes import within_name_limit
+from paxos_ray.machines.values.limits import within_name_limit
 from paxos_ray.wire.errors import InvalidArgument
 
 _MAX_NAME_LENGTH: Final = 80

@@ -67,9 +67,9 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation, forms_in, with_key
+from paxos_ray.machines.values.limits import memory_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import escaped
-from paxos_ray.machines.values.sizes import memory_of
 from paxos_ray.retry import Deadline
 from paxos_ray.system import real_time
 from paxos_ray.wire.errors import InvalidArgument, ProcessForked, TimedOut

@@ -33,13 +33,7 @@ from paxos_ray.machines.errors import (
     format_error,
 )
 from paxos_ray.machines.user_code.applications import Key, key_of
-from paxos_ray.machines.user_code.by_value import (
-    LimitedBuffer,
-    Reduce,
-    pack,
-    pack_class,
-    pack_with_code,
-)
+from paxos_ray.machines.user_code.by_value import LimitedBuffer, pack, pack_class, pack_with_code
 from paxos_ray.machines.user_code.checks.constant_finder import (
     MAX_COST,
     find_constants,
@@ -48,6 +42,7 @@ from paxos_ray.machines.user_code.checks.constant_finder import (
 from paxos_ray.machines.user_code.digests.fingerprint import fingerprint, fingerprints
 from paxos_ray.machines.user_code.digests.structural_digest import examine_class, result_size
 from paxos_ray.machines.user_code.loader import load_class, was_sent
+from paxos_ray.machines.user_code.reducer import Reduce
 from paxos_ray.machines.user_code.stored_code import PYTHON as PYTHON
 from paxos_ray.machines.user_code.user_modules import including_package_of, is_user_module
 

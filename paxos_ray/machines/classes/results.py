@@ -26,9 +26,9 @@ from paxos_ray.machines.user_code.changed_classes import receiver, unpack_result
 from paxos_ray.machines.user_code.digests.structural_digest import result_size, structural_digest
 from paxos_ray.machines.user_code.exceptions import pack_raised, raised_here, reduction, text_of
 from paxos_ray.machines.user_code.reductions.http_credentials import Redactor
+from paxos_ray.machines.values.limits import check_answer
 from paxos_ray.machines.values.reprs import escaped_lines
 from paxos_ray.machines.values.scalar_types import ATOMS
-from paxos_ray.machines.values.sizes import check_answer
 
 _MAX_TEXT_LENGTH = 8_192
 

@@ -17,8 +17,8 @@ from paxos_ray.machines.paging.weighing import Weighing
 from paxos_ray.machines.standard.schedule import Schedule
 from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.user_code.by_value import Catalogue, pack
+from paxos_ray.machines.values.limits import heft_of
 from paxos_ray.machines.values.paged_snapshot import Frozen
-from paxos_ray.machines.values.sizes import heft_of
 
 
 class Timer(NamedTuple):

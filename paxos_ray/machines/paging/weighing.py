@@ -1,6 +1,6 @@
 """Incrementally estimates the memory used by many plain values.
 
-Unlike the sizes in `values.sizes`, these estimates never affect how an entry is applied, so they
+Unlike the sizes in `values.limits`, these estimates never affect how an entry is applied, so they
 may change between releases. Values of the same type are weighed together, which keeps the loops
 inside the interpreter's built-ins.
 """

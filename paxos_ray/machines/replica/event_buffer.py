@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import MISSED, Event
-from paxos_ray.machines.values.sizes import heft_of
+from paxos_ray.machines.values.limits import heft_of
 
 AVAILABLE, GONE, AHEAD, ABSENT = "held", "gone", "ahead", "absent"
 """A ring's verdicts on a position. These values are sent over the wire.

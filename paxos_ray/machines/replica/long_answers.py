@@ -27,7 +27,7 @@ from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
 from paxos_ray.machines.standard.map import Map, prefix_end, read_range
 from paxos_ray.machines.standard.queue import Queue
 from paxos_ray.machines.standard.queue_items import Item, public_item
-from paxos_ray.machines.values.sizes import heft_of
+from paxos_ray.machines.values.limits import heft_of
 
 _READ_IN_PARTS = (
     "ask for fewer entries with `limit`, and use the cursor that comes with them for the next "

@@ -13,10 +13,9 @@ from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import Standard, check_quota
 from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.values.argument_kinds import INTEGER, PLAIN, SEVERAL, maybe
-from paxos_ray.machines.values.limits import all_plain
+from paxos_ray.machines.values.limits import all_plain, heft_of
 from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
 from paxos_ray.machines.values.reprs import describe_number
-from paxos_ray.machines.values.sizes import heft_of
 
 _ADD: Final = replace(roles.WRITE, effect=roles.Effect.ADD)
 

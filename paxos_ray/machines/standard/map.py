@@ -37,9 +37,8 @@ from paxos_ray.machines.values.argument_kinds import (
 )
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.digest import same
-from paxos_ray.machines.values.limits import MAX_DEPTH, is_plain
+from paxos_ray.machines.values.limits import MAX_DEPTH, check_answer, heft_of, is_plain
 from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
-from paxos_ray.machines.values.sizes import check_answer, heft_of
 
 _SEQUENCE = ArgumentKind(
     "a list or a tuple", lambda value: type(value) in (list, tuple), MAX_DEPTH + 2

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from paxos_ray.machines.values.sizes import heft_of
+from paxos_ray.machines.values.limits import heft_of
 
 PAGE_BYTES: Final = 1 << 20
 """The default page size. A citizen measures this much data in a few milliseconds at most."""

@@ -9,7 +9,7 @@ import re
 import sys
 import threading
 import traceback
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import reduce
 from importlib import import_module
@@ -144,21 +144,25 @@ def is_named(value: Any) -> bool:
     return member_of(sys.modules.get(value.__module__), value.__qualname__) is value
 
 
+def running_imports() -> Iterator[tuple[str, int]]:
+    """Yield the name and current line of each module that this thread is importing."""
+    for frame, line in traceback.walk_stack(inspect.currentframe()):
+        if frame.f_code.co_name == "<module>":
+            yield str(frame.f_globals.get("__name__", "")), line
+
+
 def is_importing_stored_version() -> bool:
     """Return whether this thread is importing one version of a module alongside another."""
-    frames = (frame for frame, _ in traceback.walk_stack(inspect.currentframe()))
-    modules = (f.f_globals.get("__name__") for f in frames if f.f_code.co_name == "<module>")
-    return any(str(module).startswith(VERSION_PACKAGE) for module in modules)
+    return any(module.startswith(VERSION_PACKAGE) for module, _ in running_imports())
 
 
 def refuse_in_import(call: str) -> None:
     """Raise `InvalidClass` if a deployed module is making this call at import time."""
     application = Application.of_process
-    for frame, line in traceback.walk_stack(inspect.currentframe()) if application else ():
-        module = frame.f_globals.get("__name__")
-        if application and application.owns(module) and frame.f_code.co_name == "<module>":
+    for module, line in running_imports() if application else ():
+        if application and application.owns(module):
             raise InvalidClass(
-                f"line {line} of the module {with_ordinary_names(str(module))} calls {call}, but "
+                f"line {line} of the module {with_ordinary_names(module)} calls {call}, but "
                 "each host imports that module. Move the call into a function that only your "
                 'program calls, or below `if __name__ == "__main__":`'
             )

@@ -6,7 +6,6 @@ classes.
 
 import sys
 from collections.abc import Callable
-from functools import cache
 from importlib import import_module
 from types import CellType, FunctionType, ModuleType
 from typing import Any, Final
@@ -17,13 +16,13 @@ from paxos_ray.machines.user_code.applications import (
     member_of,
     with_ordinary_names,
 )
-from paxos_ray.machines.user_code.bytecode import assignments, global_names
+from paxos_ray.machines.user_code.bytecode import CACHED, assignments, closure_of, global_names
 from paxos_ray.machines.user_code.digests.structural_digest import ABSENT, cell_content
 from paxos_ray.machines.user_code.stored_code import load_code, reduce_code
 from paxos_ray.machines.user_code.user_modules import is_user_module
 from paxos_ray.released_names import keep_names
 
-KINDS: Final = frozenset((FunctionType, type(cache(len)), ModuleType))
+KINDS: Final = frozenset((FunctionType, CACHED, ModuleType))
 """The types that `reduce_by_name` accepts."""
 
 _ATTRIBUTES: Final = "__name__", "__qualname__", "__defaults__", "__kwdefaults__", "__dict__"
@@ -114,7 +113,7 @@ def fill_function(function: FunctionType, state: tuple[dict[str, Any], dict[str,
     attributes, contents = state
     for name, value in attributes.items():
         setattr(function, name, value)
-    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+    for name, cell in closure_of(function).items():
         if contents[name] is not ABSENT:
             cell.cell_contents = contents[name]
 

@@ -12,21 +12,17 @@ Applications deployed from source are the exception: only `outlines` of their cl
 """
 
 import functools
-import itertools
 import pickle
 import sys
-import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from importlib import import_module
 from io import BytesIO
 from operator import getitem
 from types import CodeType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, override
 from weakref import WeakKeyDictionary
-
-import cloudpickle
 
 from paxos_ray.machines.user_code import by_name
 from paxos_ray.machines.user_code.applications import (
@@ -41,8 +37,7 @@ from paxos_ray.machines.user_code.digests.fingerprint import fingerprint
 from paxos_ray.machines.user_code.loader import (
     STRIDE_BYTES,
     ClassLoader,
-    StridingReader,
-    Unpickler,
+    Find,
     loads,
     was_sent,
 )
@@ -55,21 +50,23 @@ from paxos_ray.machines.user_code.outlines import (
     is_stand_in,
     outline_of,
 )
-from paxos_ray.machines.user_code.reducer import host_packer_of, observed
-from paxos_ray.machines.user_code.reductions.common import (
-    count_arguments,
-    reduce_cached,
+from paxos_ray.machines.user_code.reducer import (
+    ClassReducer,
+    HostReducer,
+    Reduce,
+    Reducer,
+    new_pickler,
+    on_packed,
+    pack_code,
 )
-from paxos_ray.machines.user_code.reductions.definitions import reduce_annotated
+from paxos_ray.machines.user_code.reductions.common import Reduced
 from paxos_ray.machines.user_code.stored_code import is_stub, reduce_code
 from paxos_ray.machines.user_code.user_modules import (
     MAIN_MODULES,
     is_user_module,
-    loaded_user_modules,
     worker_scripts,
 )
 from paxos_ray.released_names import keep_names
-from paxos_ray.system.fork_safety import module_lock, temporary_change
 
 Classes = tuple[tuple[str, str, bytes], ...]
 """A `(module, name, pickle)` tuple for each class."""
@@ -191,38 +188,17 @@ class Catalogue:
         if len(self._classes) == len(self._own) and not self.former:  # nearly always
             return state
         arrived: list[Any] = []
-        former = [_FormerNames(self.former)] if self.former else []
+        former = [Reduced(add_former_names, (self.former,))] if self.former else []
         marked = False
         for key in list(self._classes)[len(self._own) :]:
             if key in self._shared and not marked:
-                arrived += [_StartSharing(), *former]  # the next classes may use former names
+                arrived += [Reduced(start_sharing, ()), *former]  # later classes may use those
                 marked = True
             if not self._shared.get(key):  # otherwise it arrives inside another class again
                 arrived.append(self._classes[key])
         if not marked:
             arrived += former
-        return _WithClasses(arrived, state) if arrived else state
-
-
-class _WithClasses:
-    def __init__(self, classes: list[Any], state: Any) -> None:
-        self._parts = (*classes, state)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return getitem, (self._parts, -1)
-
-
-class _FormerNames:
-    def __init__(self, classes: dict[Key, type]) -> None:
-        self._classes = classes
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return add_former_names, (self._classes,)
-
-
-class _StartSharing:
-    def __reduce__(self) -> tuple[Any, ...]:
-        return start_sharing, ()
+        return Reduced(getitem, ((*arrived, state), -1)) if arrived else state
 
 
 def start_sharing() -> None:
@@ -245,10 +221,6 @@ def add_former_names(classes: dict[Key, type]) -> None:
         catalogue.former.update(classes)
 
 
-Reduce = Callable[[Any], tuple[Any, ...] | None]
-"""Returns the reduction (see `object.__reduce__`) to use instead of an object's own, or None."""
-
-
 def pack(
     value: Any,
     known: Catalogue | None = None,
@@ -265,15 +237,14 @@ def pack(
     Pickling can raise almost any exception.
     """
     buffer = buffer or BytesIO()
-    _packer(buffer, known, reduce, keep).dump(value)
+    pickler = new_pickler(_ValueReducer, buffer, reduce, keep)
+    pickler.known = known
+    pickler.dump(value)
     return buffer.getvalue()
 
 
 Buffers = Iterable[Any]
 """The out-of-band buffers of a pickle from `pack_in_parts`."""
-
-Find = Callable[[str, str], Any]
-"""Resolves a pickled module and name to a class or function. None means import it as usual."""
 
 
 def unpack(
@@ -286,13 +257,8 @@ def unpack(
 
     `find` is called for installed classes and functions.
     """
-    token = _catalogue.set(catalogue)
-    try:
-        if find is None:
-            return loads(packed, buffers=buffers)
-        return _Finder(packed, find, buffers).load()
-    finally:
-        _catalogue.reset(token)
+    with _catalogue.set(catalogue):
+        return loads(packed, buffers=buffers, find=find)
 
 
 def is_unpacking() -> bool:
@@ -300,24 +266,9 @@ def is_unpacking() -> bool:
     return _catalogue.get() is not None
 
 
-@contextmanager
-def using(catalogue: Catalogue | None) -> Iterator[None]:
+def using(catalogue: Catalogue | None) -> AbstractContextManager[object]:
     """Make every unpickler resolve classes like `unpack` for the duration of a `with` block."""
-    token = _catalogue.set(catalogue)
-    try:
-        yield
-    finally:
-        _catalogue.reset(token)
-
-
-class _Finder(Unpickler):
-    def __init__(self, packed: bytes, find: Find, buffers: Buffers) -> None:
-        super().__init__(StridingReader(packed), buffers=buffers)
-        self._find = find
-
-    def find_class(self, module: str, name: str) -> Any:
-        found = self._find(module, name)
-        return super().find_class(module, name) if found is None else found
+    return _catalogue.set(catalogue)
 
 
 def makes_code(module: str, name: str) -> bool:
@@ -327,19 +278,12 @@ def makes_code(module: str, name: str) -> bool:
 
 def pack_function(function: Callable[..., Any], reduce: Reduce | None = None) -> bytes:
     """Pickle a function along with all user code that it refers to."""
-    with _by_value():
-        buffer = BytesIO()
-        packer = _packer(buffer, None, reduce)
-        packer.dump(function)
-    return observed(buffer.getvalue(), packer)
+    return pack_code(_ValueReducer, [function], reduce, observer=on_packed.get())
 
 
 def pack_with_code(value: Any, reduce: Reduce) -> bytes:
     """Pickle a value the way `pack_for_hosts` would if the code referred to it."""
-    buffer = BytesIO()
-    with _by_value():
-        host_packer_of(_class_packer)(buffer, reduce).dump(value)
-    return buffer.getvalue()
+    return pack_code(HostReducer, [value], reduce)
 
 
 class LimitedBuffer(BytesIO):
@@ -373,10 +317,7 @@ def pack_class(cls: type, new_buffer: BytesIO | None = None) -> bytes:
     """
     packed = _class_pickles.get(cls) if new_buffer is None else None
     if packed is None:
-        with _by_value():
-            buffer = new_buffer or BytesIO()
-            _class_packer(buffer, protocol=5).dump(cls)
-            packed = _class_pickles[cls] = buffer.getvalue()
+        packed = _class_pickles[cls] = pack_code(ClassReducer, [cls], None, new_buffer)
     return packed
 
 
@@ -389,7 +330,7 @@ def keep_pickle(cls: type, packed: bytes) -> None:
         _class_pickles[cls] = packed
 
 
-def pack_for_hosts(classes: Iterable[type], buffer: BytesIO, reduce: Reduce) -> bytes:
+def pack_for_hosts(classes: list[type], buffer: BytesIO, reduce: Reduce) -> bytes:
     """Pickle several classes into one stream.
 
     The classes share their globals, so a single unpickler must read them in order. `reduce` works
@@ -398,29 +339,15 @@ def pack_for_hosts(classes: Iterable[type], buffer: BytesIO, reduce: Reduce) -> 
     Unlike `pack_class`, this preserves classes' qualified names and functions' modules. Do not use
     it for replicated classes, whose states and digests contain only the last component of a name.
     """
-    with _by_value():
-        packer = host_packer_of(_class_packer)(buffer, reduce)
-        for cls in classes:
-            _class_pickles.pop(cls, None)  # a notebook may have changed it
-            packer.dump(cls)
-    return observed(buffer.getvalue(), packer)
+    for cls in classes:
+        _class_pickles.pop(cls, None)  # a notebook may have changed it
+    return pack_code(HostReducer, classes, reduce, buffer, on_packed.get())
 
 
 _class_pickles: WeakKeyDictionary[type, bytes] = WeakKeyDictionary()
 _pickles_using: WeakKeyDictionary[type, tuple[frozenset[str], bytes]] = WeakKeyDictionary()
 _caller_classes: dict[Key, type] = {}
 _catalogue: ContextVar[Catalogue | None] = ContextVar("paxos_ray catalogue", default=None)
-_lock = module_lock(globals(), "_lock", threading.RLock)
-
-
-def use(pickling: Any) -> None:
-    """Switch to `pickling`, a copy of the cloudpickle module.
-
-    It must be the copy that the rest of the process uses to pickle classes. Otherwise, a class that
-    arrives twice would become two different classes.
-    """
-    global _pickling, _packer, _class_packer
-    _pickling, _packer, _class_packer = pickling, _packer_of(pickling), _class_packer_of(pickling)
 
 
 def refuse_object_ref(value: Any) -> None:
@@ -440,25 +367,10 @@ def pack_in_parts(value: Any, keep: Callable[[pickle.PickleBuffer], object]) -> 
 
     `keep` is called with each buffer and returns whether to copy it into the pickle.
     """
+    kind = Reducer if current_application() is None else _ValueReducer
     buffer = BytesIO()
-    if current_application() is not None:
-        _packer(buffer, None, refuse_object_ref, keep).dump(value)
-    else:
-        _plain_packer_of(_pickling)(buffer, protocol=5, buffer_callback=keep).dump(value)
+    new_pickler(kind, buffer, refuse_object_ref, keep).dump(value)
     return buffer.getvalue()
-
-
-@functools.cache
-def _plain_packer_of(pickling: Any) -> Any:
-    class PlainPacker(pickling.Pickler):  # type: ignore[misc]
-        def reducer_override(self, value: Any) -> Any:
-            """See `pickle.Pickler`."""
-            if type(value) is CodeType:
-                return reduce_code(value)
-            refuse_object_ref(value)
-            return reduce_annotated(super().reducer_override, value)
-
-    return PlainPacker
 
 
 def code_in_pickles(value: Any, known: Catalogue | None) -> bytes:
@@ -505,12 +417,7 @@ def _pack_using(cls: type, application: Application) -> bytes:
     """Pickle a class like `pack_class`, but refer to the application's members by name."""
     packages, packed = _pickles_using.get(cls, (None, b""))
     if packages != application.packages:
-        with _by_value():
-            buffer = BytesIO()
-            packer = _class_packer(buffer, protocol=5)
-            packer.application = application
-            packer.dump(cls)
-        packed = buffer.getvalue()
+        packed = pack_code(ClassReducer, [cls], functools.partial(_reduce_in, application))
         _pickles_using[cls] = application.packages, packed
     return packed
 
@@ -527,43 +434,30 @@ def _reduce_in(application: Application, value: Any) -> tuple[Any, ...] | None:
     return None
 
 
-def _packer_of(pickling: Any) -> Any:
-    class Packer(pickling.Pickler):  # type: ignore[misc]
-        def __init__(
-            self, buffer: BytesIO, known: Catalogue | None, reduce: Reduce | None, keep: Any = None
-        ) -> None:
-            super().__init__(buffer, protocol=5, buffer_callback=keep)
-            self._known_classes = known
-            self._reduce = reduce
+class _ValueReducer(Reducer):
+    """Pickles a user class as a call to `resolve`, and an application's functions by name."""
 
-        def reducer_override(self, value: Any) -> Any:
-            """See `pickle.Pickler`. Not called for plain values."""
-            if value is resolve:  # cloudpickle would give the same result, but slowly
-                return NotImplemented
-            if self._reduce is not None:
-                reduced = self._reduce(value)
-                if reduced is not None:
-                    return reduced
-            known = self._known_classes
-            if isinstance(value, type):
-                if (code := _code_of(value, known)) is not None:
-                    if known is None and not is_outline(code):
-                        _caller_classes[key_of(value)] = value  # for the values that come back
-                    return resolve, (*key_of(value), code)
-            elif type(value) is CodeType:
-                return reduce_code(value)
-            elif type(value) in by_name.KINDS and (application := _application_for(value, known)):
-                if reduced := _reduce_in(application, value):
-                    return reduced
-            reduced = reduce_annotated(super().reducer_override, value)
-            if type(value) is FunctionType:
-                if reduced is NotImplemented:
-                    return by_name.reduce_during_import(value)
-                if is_stub(value.__code__):
-                    _keep_globals(value, reduced)
-            return reduced
+    known: Catalogue | None = None
 
-    return Packer
+    @override
+    def _reduce_special(self, value: Any) -> Any:
+        if value is resolve:  # cloudpickle would give the same result, but slowly
+            return NotImplemented
+        if isinstance(value, type):
+            if (code := _code_of(value, self.known)) is not None:
+                if self.known is None and not is_outline(code):
+                    _caller_classes[key_of(value)] = value  # for the values that come back
+                return resolve, (*key_of(value), code)
+        elif type(value) in by_name.KINDS and (application := _application_for(value, self.known)):
+            if reduced := _reduce_in(application, value):
+                return reduced
+        reduced = super()._reduce_special(value)
+        if type(value) is FunctionType:
+            if reduced is NotImplemented:
+                return by_name.reduce_during_import(value)
+            if is_stub(value.__code__):
+                _keep_globals(value, reduced)
+        return reduced
 
 
 def _keep_globals(stub: FunctionType, reduced: tuple[Any, ...]) -> None:
@@ -572,39 +466,6 @@ def _keep_globals(stub: FunctionType, reduced: tuple[Any, ...]) -> None:
     if "__spec__" not in stub.__globals__:  # otherwise they belong to an imported module
         variables = stub.__globals__.items()
         attributes["__globals__"] = {name: each for name, each in variables if name[:2] != "__"}
-
-
-def _class_packer_of(pickling: Any) -> Any:
-    class ClassPacker(pickling.Pickler):  # type: ignore[misc]
-        application: Application | None = None
-
-        def reducer_override(self, value: Any) -> Any:
-            """Reduce values that pickle handles poorly. See `pickle.Pickler`.
-
-            Pickle either rejects functions wrapped by functools or writes them by name, which would
-            require installing them everywhere. It also rejects `itertools.count`.
-            """
-            if self.application is not None and (reduced := _reduce_in(self.application, value)):
-                return reduced
-            if type(value) is functools.cached_property:
-                attributes = {
-                    name: attribute
-                    for name, attribute in vars(value).copy().items()
-                    if name != "lock"
-                }
-                return functools.cached_property, (value.func,), attributes
-            if type(value) is itertools.count:
-                return itertools.count, count_arguments(value)
-            if type(value) is CodeType:
-                return reduce_code(value, keeps_file=True)
-            return reduce_cached(value) or reduce_annotated(super().reducer_override, value)
-
-    return ClassPacker
-
-
-_pickling: Any = cloudpickle
-_packer = _packer_of(cloudpickle)
-_class_packer = _class_packer_of(cloudpickle)
 
 
 def resolve(module: str, name: str, packed: bytes) -> type:
@@ -683,26 +544,6 @@ def _same_class(arrived_class: type) -> type:
 
 def _is_sent_by_value(cls: type) -> bool:
     return cls.__module__ not in sys.modules or is_user_module(cls.__module__) or was_sent(cls)
-
-
-@contextmanager
-def _by_value() -> Iterator[None]:
-    """Pickle all loaded user modules by value for the duration of a `with` block."""
-    with _lock:
-        pickling = _pickling
-        before = pickling.list_registry_pickle_by_value()
-        user_modules = [each for each in loaded_user_modules() if each.__name__ not in before]
-
-        def unregister() -> None:
-            registered = pickling.list_registry_pickle_by_value()
-            for module in user_modules:
-                if module.__name__ in registered:
-                    pickling.unregister_pickle_by_value(module)
-
-        with temporary_change(unregister):
-            for module in user_modules:
-                pickling.register_pickle_by_value(module)
-            yield
 
 
 keep_names(__name__)

@@ -5,12 +5,16 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
 from importlib.util import resolve_name
-from types import CodeType, FunctionType
-from typing import NamedTuple
+from types import CellType, CodeType, FunctionType
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.user_code.user_modules import is_user_module
 
 _GLOBAL = frozenset(("LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME"))
+
+CACHED: Final[Any] = type(lru_cache(len))
+"""The type of a `functools.cache` function."""
+
 _SETTERS = frozenset(("setattr", "delattr"))
 
 
@@ -38,6 +42,22 @@ def nested_code(code: CodeType) -> Iterator[CodeType]:
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             yield from nested_code(constant)
+
+
+def names_in(code: CodeType) -> set[str]:
+    """Return the names of the globals and attributes that code and its nested functions use."""
+    return {name for inner in nested_code(code) for name in inner.co_names}
+
+
+def closure_of(function: FunctionType) -> dict[str, CellType]:
+    """Return the cells of a function's closure, by the names of their variables."""
+    return dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
+
+
+def in_file(code: CodeType, file: str) -> CodeType:
+    """Return a copy of code in which it and its nested functions have this file name."""
+    constants = (in_file(c, file) if type(c) is CodeType else c for c in code.co_consts)
+    return code.replace(co_filename=file, co_consts=tuple(constants))
 
 
 def without_positions(value: object) -> object:
@@ -97,10 +117,7 @@ def assignments(code: CodeType) -> Assignments:
                 else:
                     of_locals.add(instruction.argval)
     names = frozenset(globals), frozenset(nonlocals), frozenset(attributes), frozenset(of_locals)
-    return Assignments(
-        *names,
-        any(not _SETTERS.isdisjoint(instruction.co_names) for instruction in nested_code(code)),
-    )
+    return Assignments(*names, not _SETTERS.isdisjoint(names_in(code)))
 
 
 def _owner(instructions: list[dis.Instruction], index: int) -> str | None:

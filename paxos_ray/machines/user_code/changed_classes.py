@@ -20,7 +20,7 @@ from typing import Any, Protocol
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.user_code.applications import Key
 from paxos_ray.machines.user_code.by_name import named_member
-from paxos_ray.machines.user_code.by_value import Buffers, Catalogue, Find, resolve, unpack, using
+from paxos_ray.machines.user_code.by_value import Buffers, Catalogue, resolve, unpack, using
 from paxos_ray.machines.user_code.database_rows import ROW_MAKERS, complete_row, is_mapped, is_model
 from paxos_ray.machines.user_code.layouts import (
     Layout,
@@ -29,7 +29,7 @@ from paxos_ray.machines.user_code.layouts import (
     layouts_in,
     member_digest,
 )
-from paxos_ray.machines.user_code.loader import STRIDE_BYTES, find_global
+from paxos_ray.machines.user_code.loader import STRIDE_BYTES, Find, find_global
 from paxos_ray.machines.values.convert import DURABLE_COLLECTIONS
 from paxos_ray.machines.values.scalar_types import ATOMS
 from paxos_ray.released_names import keep_names
@@ -246,7 +246,7 @@ class RowMatcher(FieldMatcher):
         value = super().load(packed)
         if self._rows:  # rows can refer to each other, so they are not fully loaded until now
             for row, defaulted in self._rows:
-                complete_row(row, defaulted, self.warn or _ignore)
+                complete_row(row, defaulted, self.warn or (lambda _: None))
             self._rows = None
         return value
 
@@ -281,10 +281,6 @@ class RowMatcher(FieldMatcher):
         vars(instance).update({name: values[name] for name in values if name not in new.private})
         self._removed.append((instance, removed_fields(old, new)))
         return True
-
-
-def _ignore(_: str) -> None:
-    pass
 
 
 def unpack_arguments(payload: bytes, catalogue: Catalogue, find: Find | None, level: int) -> Any:

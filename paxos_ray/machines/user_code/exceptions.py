@@ -21,7 +21,7 @@ from typing import Any, Final, Self
 from paxos_ray.machines.errors import NoContext, OperationFailed, format_error
 from paxos_ray.machines.user_code.by_value import pack, unpack
 from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
-from paxos_ray.machines.user_code.reductions.exception_parts import (
+from paxos_ray.machines.user_code.reductions.common import (
     HEAP_TYPE,
     members_of,
     new_exception,

@@ -21,9 +21,7 @@ from importlib import import_module
 from io import BytesIO
 from typing import Any, Final, Literal, NamedTuple
 
-from paxos_ray.machines.user_code.applications import (
-    Key,
-)
+from paxos_ray.machines.user_code.applications import Key
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 Form = Literal["class", "dataclass", "attrs class", "pydantic model", "NamedTuple", "enum"]

@@ -12,9 +12,7 @@ from io import BytesIO
 from typing import Any, Final
 from weakref import WeakSet
 
-from paxos_ray.machines.user_code.applications import (
-    Key,
-)
+from paxos_ray.machines.user_code.applications import Key
 from paxos_ray.machines.user_code.layouts import CLASS_MAKERS
 from paxos_ray.machines.user_code.old_formats.bare_code import load_bare_code
 from paxos_ray.machines.user_code.old_formats.generated_methods import regenerate_methods
@@ -27,6 +25,11 @@ STRIDE_BYTES: Final = 8 << 20
 
 _SEARCH_BYTES: Final = 1 << 18
 
+Find = Callable[[str, str], Any]
+"""Resolves a pickled module and name to a class or function. None means import it as usual."""
+
+_sent: WeakSet[type] = WeakSet()
+
 
 class _Missing:
     """Loads a copy of `dataclasses.MISSING`, whose class Python 3.15 removed, as the original."""
@@ -35,7 +38,7 @@ class _Missing:
         return dataclasses.MISSING
 
 
-def find_global(find: Callable[[str, str], Any], module: str, name: str) -> Any:
+def find_global(find: Find, module: str, name: str) -> Any:
     """Call an unpickler's own `find_class`, and make the result safe on any Python version."""
     if (module, name) == ("dataclasses", "_MISSING_TYPE"):
         return _Missing
@@ -55,14 +58,21 @@ def _fill_class(fill: Callable[[type, Any], Any], cls: type, state: Any) -> type
 
 
 class Unpickler(pickle.Unpickler):
-    """An unpickler that uses `find_global`."""
+    """An unpickler that asks `find` for each name, and otherwise uses `find_global`."""
+
+    def __init__(
+        self, packed: bytes | memoryview, buffers: Iterable[Any] = (), find: Find | None = None
+    ) -> None:
+        super().__init__(_StridingReader(packed), buffers=buffers)
+        self._find = find
 
     def find_class(self, module: str, name: str) -> Any:
         """See `pickle.Unpickler`."""
-        return find_global(super().find_class, module, name)
+        found = None if self._find is None else self._find(module, name)
+        return find_global(super().find_class, module, name) if found is None else found
 
 
-class StridingReader(BytesIO):
+class _StridingReader(BytesIO):
     """Lets other threads run while an unpickler copies a large buffer."""
 
     def readinto(self, buffer: Any) -> int:
@@ -71,13 +81,11 @@ class StridingReader(BytesIO):
         return sum(read(view[at : at + STRIDE_BYTES]) for at in range(0, len(view), STRIDE_BYTES))
 
 
-def loads(packed: bytes, *, buffers: Iterable[Any] = ()) -> Any:
+def loads(packed: bytes, *, buffers: Iterable[Any] = (), find: Find | None = None) -> Any:
     """Replace `pickle.loads` for a value that may contain code."""
-    if len(packed) > STRIDE_BYTES:
-        return Unpickler(StridingReader(packed), buffers=buffers).load()
-    if packed.find(CODE_MARK) < 0:
+    if find is None and len(packed) <= STRIDE_BYTES and packed.find(CODE_MARK) < 0:
         return pickle.loads(packed, buffers=buffers)
-    return Unpickler(BytesIO(packed), buffers=buffers).load()
+    return Unpickler(packed, buffers, find).load()
 
 
 def loads_in_place(packed: memoryview, *, buffers: Sequence[memoryview] = ()) -> Any:
@@ -93,7 +101,7 @@ class ClassLoader(Unpickler):
     """Creates a new class for each name that `known` does not resolve."""
 
     def __init__(self, packed: bytes, known: Callable[[Key], type | None]) -> None:
-        super().__init__(BytesIO(packed))
+        super().__init__(packed)
         self._known = known
         self._existing: list[type] = []
         self.lookups: dict[Key, type | None] = {}
@@ -136,9 +144,6 @@ class ClassLoader(Unpickler):
             if isinstance(value, type) and value.__qualname__ == name
         ]
         return [cls for cls in self.new_classes if cls not in inner]
-
-
-_sent: WeakSet[type] = WeakSet()
 
 
 def was_sent(cls: type) -> bool:

@@ -18,7 +18,7 @@ from types import CodeType
 from typing import Any, Final, NamedTuple, NoReturn
 
 from paxos_ray.machines.errors import ClassNeeded
-from paxos_ray.machines.user_code.bytecode import nested_code
+from paxos_ray.machines.user_code.bytecode import in_file, nested_code
 from paxos_ray.machines.user_code.function_text import (
     EVALUATES_ANNOTATIONS,
     NO_FILE,
@@ -70,7 +70,7 @@ def reduce_code(code: CodeType, keeps_file: bool = False) -> Reduction:
 @lru_cache(maxsize=1024)
 def _stored(code: CodeType, name: str, file: str, _: _Origin | None) -> tuple[Any, ...]:
     """Return `load_code`'s arguments. Equal code can differ in the other parameters."""
-    moved = _in_file(code, file)
+    moved = in_file(code, file)
     try:
         bytecode = marshal.dumps(moved, _MARSHAL_VERSION)
     except ValueError:  # only the latest version can write a constant slice, as in `text[:3]`
@@ -84,11 +84,6 @@ def _note_origin(code: CodeType, function: FunctionText) -> None:
     if function.text:
         for place, nested in enumerate(_functions_in(code)):
             _origins.setdefault(nested, _Origin(function, place))
-
-
-def _in_file(code: CodeType, file: str) -> CodeType:
-    constants = (_in_file(c, file) if type(c) is CodeType else c for c in code.co_consts)
-    return code.replace(co_filename=file, co_consts=tuple(constants))
 
 
 def text_of(code: CodeType) -> str:

@@ -13,7 +13,7 @@ from enum import Enum
 from types import CodeType, FunctionType
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.machines.user_code.bytecode import global_names
+from paxos_ray.machines.user_code.bytecode import closure_of, global_names
 from paxos_ray.machines.user_code.digests.fingerprint import CodeReader, wrapped_values
 from paxos_ray.machines.user_code.digests.structural_digest import cell_content, examine_class
 from paxos_ray.machines.user_code.loader import load_class, was_sent
@@ -63,7 +63,7 @@ def text_fingerprint(packed: bytes) -> TextFingerprint:
 
 class _TextReader(CodeReader):
     def __init__(self, *, is_full: bool) -> None:
-        super().__init__(cyclic=True, deep=True)
+        super().__init__()
         self._is_full = is_full
         self.lacks_text = self.is_recompiled = False
 
@@ -105,7 +105,7 @@ class _TextReader(CodeReader):
         # The bytecode's own names depend on how each version compiles annotations.
         names = {node.id for node in ast.walk(ast.parse(text_of(code))) if type(node) is ast.Name}
         names.update(name for name in global_names(code) if "__" in name)  # they may be mangled
-        cells = dict(zip(code.co_freevars, function.__closure__ or (), strict=True))
+        cells = closure_of(function)
         parts = (
             code,
             function.__defaults__,

@@ -36,11 +36,8 @@ class TextMigration(NamedTuple):
 def load_migration(packed: bytes, unpickle: Callable[[bytes], Any], builtins: Any) -> Any:
     """Load a migration in either format. `builtins` supplies the actor code's `__import__`."""
     text = TextMigration.parse(packed)
-    token = _builtins.set(builtins)
-    try:
+    with _builtins.set(builtins):
         return unpickle(packed if text is None else text.pickled)
-    finally:
-        _builtins.reset(token)
 
 
 def make_function(*fields: Any) -> FunctionType:

@@ -3,7 +3,7 @@
 import sys
 import sysconfig
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from functools import lru_cache
 from importlib.util import find_spec
@@ -49,15 +49,10 @@ def _spawned_main_file() -> str | None:
 _included_package: ContextVar[str] = ContextVar("paxos_ray included", default="")
 
 
-@contextmanager
-def including_package_of(cls: type) -> Iterator[None]:
+def including_package_of(cls: type) -> AbstractContextManager[object]:
     """Treat a class's package as user code within a `with` block, even if it is installed."""
     top = cls.__module__.partition(".")[0]
-    token = _included_package.set("" if is_on_every_node(top) else top)
-    try:
-        yield
-    finally:
-        _included_package.reset(token)
+    return _included_package.set("" if is_on_every_node(top) else top)
 
 
 def loaded_user_modules() -> Iterator[ModuleType]:

@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 
 from paxos_ray.machines.classes.decorators import is_workflow
 from paxos_ray.machines.user_code.digests.structural_digest import ABSENT
-from paxos_ray.machines.user_code.reducer import observing, on_loaded
+from paxos_ray.machines.user_code.reducer import on_loaded
 from paxos_ray.machines.user_code.user_modules import is_user_module
 from paxos_ray.machines.values.scalar_types import ATOMS
 from paxos_ray.testing.local.mock_proxies import Bridge, is_mock
@@ -84,7 +84,7 @@ class Patches:
     def load(self, make: Callable[[], Runner]) -> Runner:
         """Create a runner whose code tracks the test's patches."""
         hosted = _HostedCode(self._originals, self._lock, Bridge(self._proxies.append))
-        with observing(on_loaded, hosted.note_loaded):
+        with on_loaded.set(hosted.note_loaded):
             runner = make()
         with self._lock:
             hosted.begin(runner)

@@ -24,7 +24,7 @@ from paxos_ray.machines.user_code.bytecode import methods_in
 from paxos_ray.machines.user_code.checks.class_survey import survey_of
 from paxos_ray.machines.user_code.digests.fingerprint import fingerprint
 from paxos_ray.machines.user_code.digests.structural_digest import differences, examine_class
-from paxos_ray.machines.user_code.reductions.exception_parts import members_of
+from paxos_ray.machines.user_code.reductions.common import members_of
 
 PACKAGE = Path(paxos_ray.__file__).parent
 

@@ -11,7 +11,7 @@ from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.operations import encode_pass, encode_raise, encode_runs
 from paxos_ray.machines.replica import replica
 from paxos_ray.machines.replica.replica import Replica
-from paxos_ray.machines.user_code import by_value
+from paxos_ray.machines.user_code import reducer
 from paxos_ray.machines.user_code.by_value import pack
 from paxos_ray.machines.user_code.digests.fingerprint import fingerprint
 from paxos_ray.machines.user_code.old_formats.bare_code import has_bare_bytecode
@@ -215,8 +215,8 @@ def test_an_object_that_waits_on_one_citizen_waits_on_newcomers(shop: Shop) -> N
 
 def bare(cls: type) -> bytes:
     """Pickle a class as release 0.18 did."""
-    with by_value._by_value():
-        return by_value._pickling.dumps(cls)  # Ray's copy, once any test has imported it
+    with reducer._by_value():
+        return reducer._pickling.dumps(cls)  # Ray's copy, once any test has imported it
 
 
 def test_an_unchanged_class_gains_its_text_from_its_level(log: Any) -> None:

@@ -15,7 +15,7 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import encode_batch, encode_open
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.user_code.by_value import pack
-from paxos_ray.machines.values import sizes
+from paxos_ray.machines.values import limits
 
 SESSION = Position(1, 1)
 
@@ -60,7 +60,7 @@ class Island:
 
 
 def test_a_call_with_too_large_a_result_is_undone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sizes, "ANSWER_BYTES", 1_000)
+    monkeypatch.setattr(limits, "ANSWER_BYTES", 1_000)
     island = Island(Feature.BOUNDED_ANSWERS)
     assert island.fill(10) == [0] * 10
     with pytest.raises(TooLarge, match="undone"):
@@ -69,7 +69,7 @@ def test_a_call_with_too_large_a_result_is_undone(monkeypatch: pytest.MonkeyPatc
 
 
 def test_a_transaction_with_too_large_a_result_is_undone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sizes, "ANSWER_BYTES", 1_000)
+    monkeypatch.setattr(limits, "ANSWER_BYTES", 1_000)
     for level in (Feature.BOUNDED_ANSWERS, Feature.BOUNDED_ANSWERS - 1):
         island = Island(level)
         island.call("m", "map.put", "key", "x" * 100)
@@ -85,7 +85,7 @@ def test_a_transaction_with_too_large_a_result_is_undone(monkeypatch: pytest.Mon
 def test_citizens_of_earlier_releases_have_no_such_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(sizes, "ANSWER_BYTES", 1_000)
+    monkeypatch.setattr(limits, "ANSWER_BYTES", 1_000)
     assert Island(Feature.BOUNDED_ANSWERS - 1).fill(100) == [0] * 100
 
 

@@ -22,7 +22,7 @@ from paxos_ray.machines.replica.event_buffer import (
     event_size,
     matches,
 )
-from paxos_ray.machines.values.sizes import VALUE_BYTES, heft_of
+from paxos_ray.machines.values.limits import VALUE_BYTES, heft_of
 
 ONE = event_size("k", 0)
 

@@ -7,7 +7,7 @@ from typing import Any
 import cloudpickle
 import pytest
 
-from paxos_ray.machines.user_code import by_value
+from paxos_ray.machines.user_code import by_value, reducer
 from paxos_ray.machines.user_code.by_value import pack_function
 from paxos_ray.machines.user_code.loader import load_class
 
@@ -28,6 +28,6 @@ def test_the_file_of_a_method_is_sent_with_it(monkeypatch: pytest.MonkeyPatch) -
     class Desk:
         def write(self) -> None: ...
 
-    monkeypatch.setattr(by_value, "_class_packer", by_value._class_packer_of(cloudpickle))
+    monkeypatch.setattr(reducer, "_pickling", cloudpickle)
     came: Any = load_class(by_value.pack_class(Desk))
     assert came.write.__code__.co_filename == __file__

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.machines.values import limits
-from paxos_ray.machines.values.sizes import heft_of, memory_of
+from paxos_ray.machines.values.limits import heft_of, memory_of
 
 
 @pytest.mark.parametrize("value", [None, 1.5, "abc", b"abc", [], ("a", [1]), {"a": {"b", None}}])

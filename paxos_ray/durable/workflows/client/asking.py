@@ -54,8 +54,8 @@ from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.operations import with_key
 from paxos_ray.machines.replies import RAISED
 from paxos_ray.machines.values.checks import Duration, text
+from paxos_ray.machines.values.limits import within_name_limit
 from paxos_ray.machines.values.scalar_types import ATOMS
-from paxos_ray.machines.values.sizes import within_name_limit
 from paxos_ray.system import real_time
 from paxos_ray.wire.errors import Overloaded, TimedOut
 from paxos_ray.wire.large_values import Content

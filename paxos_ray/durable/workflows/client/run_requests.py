@@ -72,9 +72,9 @@ from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration, flag, text
+from paxos_ray.machines.values.limits import within_name_limit
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.machines.values.scalar_types import ATOMS
-from paxos_ray.machines.values.sizes import within_name_limit
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import (
     InvalidArgument,

@@ -19,7 +19,7 @@ from types import (
 )
 from typing import Any
 
-from paxos_ray.machines.user_code.bytecode import assignments, nested_code
+from paxos_ray.machines.user_code.bytecode import assignments, names_in
 from paxos_ray.machines.user_code.digests.structural_digest import cell_content
 
 _IMMUTABLE_TYPES = frozenset(
@@ -95,7 +95,7 @@ def uses_reflection(function: FunctionType, special_names: set[str]) -> bool:
     Also returns True if it uses one of `special_names`: class attributes that the guard skips, such
     as `__registry__`.
     """
-    names = {name for code in nested_code(function.__code__) for name in code.co_names}
+    names = names_in(function.__code__)
     if "type" in names and assignments(function.__code__).of_locals:
         return True  # as in `cls = type(self); cls.calls = 1`
     if assignments(function.__code__).attributes and any(

@@ -18,6 +18,7 @@ from paxos_ray.machines.user_code.by_value import pack, unpack
 from paxos_ray.machines.user_code.bytecode import (
     Assignments,
     assignments,
+    closure_of,
     global_names,
     nested_code,
 )
@@ -179,7 +180,7 @@ class ConstantFinder:
         if not is_user_module(function.__module__):
             self._unwatched += hidden_values(function)
             return
-        code, variables = function.__code__, cells(function)
+        code, variables = function.__code__, closure_of(function)
         if not is_user_module(function.__globals__.get("__name__")):
             # This wrapper comes from an installed decorator and refers to the user's function.
             self._visit_all(
@@ -367,7 +368,7 @@ class ConstantFinder:
             read = partial(namespace.get, name, ABSENT)
             setter = partial(_set_global, namespace, name)
             self._watch_binding(_global_name(name, function.__module__), read, setter)
-        for name, cell in cells(function).items():
+        for name, cell in closure_of(function).items():
             if name in assigned.nonlocals:
                 label = f"`{name}`, a variable around `{function.__qualname__}`,"
                 self._watch_binding(
@@ -445,11 +446,6 @@ def defaults_of(function: FunctionType) -> dict[str, Any]:
     parameters, defaults = code.co_varnames[: code.co_argcount], function.__defaults__ or ()
     named = dict(zip(parameters[len(parameters) - len(defaults) :], defaults, strict=True))
     return named | (function.__kwdefaults__ or {})
-
-
-def cells(function: FunctionType) -> dict[str, Any]:
-    """Return a function's closure cells by name."""
-    return dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
 
 
 def _set_global(namespace: dict[str, Any], name: str, value: Any) -> None:

@@ -13,7 +13,7 @@ from itertools import chain
 from types import FunctionType, ModuleType
 
 from paxos_ray.machines.errors import InvalidClass
-from paxos_ray.machines.user_code.bytecode import global_names, nested_code
+from paxos_ray.machines.user_code.bytecode import global_names, names_in
 from paxos_ray.machines.user_code.checks.class_survey import Survey, survey_of
 from paxos_ray.machines.user_code.user_modules import is_user_module
 
@@ -40,8 +40,7 @@ def early_variable_warnings(survey: Survey, variables: Collection[str]) -> Itera
     """Yield a warning for each used constant that was set from one of the hosts' `variables`."""
     if not variables:
         return
-    all_code = (code for function in survey.functions for code in nested_code(function.__code__))
-    used = {name for code in all_code for name in code.co_names}
+    used = {name for function in survey.functions for name in names_in(function.__code__)}
     for module, name, variable in _early_reads(variables):
         if name.rpartition(".")[2] in used:
             yield (

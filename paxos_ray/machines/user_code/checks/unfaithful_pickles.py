@@ -7,7 +7,8 @@ from types import BuiltinFunctionType, FunctionType
 from typing import Any, Final
 
 from paxos_ray.machines.context import current_context
-from paxos_ray.machines.user_code.by_value import Reduce, pack
+from paxos_ray.machines.user_code.by_value import pack
+from paxos_ray.machines.user_code.reducer import Reduce
 from paxos_ray.machines.user_code.reductions.added_attributes import (
     added_attributes,
     library_subclass,

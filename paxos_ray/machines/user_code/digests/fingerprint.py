@@ -15,12 +15,13 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum, Flag
-from functools import cache, partial
+from functools import partial
 from inspect import unwrap
 from types import BuiltinFunctionType, CodeType, FunctionType, MappingProxyType, MethodType
 from typing import Any, Final
 
 from paxos_ray.machines.user_code.annotations import holds_scope
+from paxos_ray.machines.user_code.bytecode import CACHED
 from paxos_ray.machines.user_code.digests.structural_digest import (
     StructureReader,
     cell_content,
@@ -28,9 +29,6 @@ from paxos_ray.machines.user_code.digests.structural_digest import (
     structural_digest,
 )
 from paxos_ray.machines.user_code.user_modules import is_user_module
-
-CACHED: Final[Any] = type(cache(len))
-"""The type of a `functools.cache` function."""
 
 _DATA: Final = (dict, list, tuple, set, frozenset, str, bytes, re.Pattern)
 
@@ -163,7 +161,7 @@ class _WrapperReader(CodeReader):
     """Reads a class and collects the content of its wrappers, for the suffix."""
 
     def __init__(self) -> None:
-        super().__init__(cyclic=True, deep=True)
+        super().__init__()
         self.wrapped: list[Any] = []
 
     def of(self, value: Any) -> bytes:

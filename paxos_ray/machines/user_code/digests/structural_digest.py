@@ -77,7 +77,7 @@ def examine_class(cls: type, reader: StructureReader | None = None) -> tuple[str
     Stored states refer to these classes only by name, so the default reader must find the same
     classes in every release. Its digest may differ between processes. See `fingerprint`.
     """
-    reader = reader or StructureReader(cyclic=True, deep=True)
+    reader = reader or StructureReader()
     return _digest(reader.of(cls)).hex(), reader.classes
 
 
@@ -107,7 +107,7 @@ def _attributes(cls: type) -> dict[str, bytes]:
             for name, value in vars(base).copy().items():
                 if name not in _IGNORED_ATTRIBUTES:
                     part = value.__code__ if type(value) is FunctionType else value
-                    digests[name] = _digest(StructureReader(cyclic=True, deep=True).of(part))
+                    digests[name] = _digest(StructureReader().of(part))
     return digests
 
 
@@ -120,9 +120,12 @@ class _Cycle(Exception):
 
 
 class StructureReader:
-    """Encodes numbers and strings directly, and everything else as a digest of its parts."""
+    """Encodes numbers and strings directly, and everything else as a digest of its parts.
 
-    def __init__(self, *, cyclic: bool, deep: bool) -> None:
+    The defaults are for reading code: `deep` covers user classes, and not only their names.
+    """
+
+    def __init__(self, *, cyclic: bool = True, deep: bool = True) -> None:
         self.classes: list[type] = []
         self._cyclic = cyclic
         self._deep = deep

@@ -15,7 +15,7 @@ from functools import lru_cache
 from types import MemberDescriptorType, WrapperDescriptorType
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.machines.user_code.bytecode import methods_in, nested_code
+from paxos_ray.machines.user_code.bytecode import methods_in, names_in
 from paxos_ray.machines.user_code.layouts import layout_of
 from paxos_ray.machines.user_code.reductions.common import Reduced
 from paxos_ray.machines.user_code.user_modules import is_user_module
@@ -56,8 +56,7 @@ def library_subclass(cls: type) -> _Subclass | None:
     if layout_of(cls).form == "pydantic model" or issubclass(cls, Enum | BaseException):
         return None
     methods = (method for base in own for method in methods_in(base))
-    codes = (code for method in methods for code in nested_code(method.__code__))
-    mentioned = frozenset(name for code in codes for name in code.co_names)
+    mentioned = frozenset(name for method in methods for name in names_in(method.__code__))
     assigned = (name for base in libraries for name in vars(base).get("__static_attributes__", ()))
     reserved = frozenset(assigned).union(*map(dir, libraries))
     return _Subclass(libraries, defined, mentioned, reserved)

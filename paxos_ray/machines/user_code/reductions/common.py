@@ -1,4 +1,6 @@
-"""Reductions that code and actor state share. They refer only to the standard library.
+"""Takes values apart and rebuilds them without calling their constructors.
+
+The reductions refer only to the standard library, so earlier releases can load them.
 
 A *converted* value is an instance of a class such as `Cents(int)`, whose `__new__` converts its
 argument. By default, pickle would pass the converted value to `__new__` again on every load.
@@ -10,20 +12,22 @@ import functools
 import gc
 import itertools
 from collections.abc import Iterator
+from contextlib import suppress
 from enum import Enum
 from functools import lru_cache
-from types import FunctionType
+from types import FunctionType, GetSetDescriptorType, MemberDescriptorType
 from typing import Any
 
 from paxos_ray.machines.user_code.applications import key_of as key_of
+from paxos_ray.machines.user_code.bytecode import CACHED
 from paxos_ray.machines.user_code.layouts import CLASS_MAKERS as CLASS_MAKERS
 from paxos_ray.machines.user_code.loader import load_class as load_class
-from paxos_ray.machines.user_code.user_modules import (
-    is_user_module,
-)
+from paxos_ray.machines.user_code.user_modules import is_user_module
 
 _BASES = (int, float, str, bytes, tuple)
 _HOOKS = frozenset(("__reduce__", "__reduce_ex__", "__getnewargs__", "__getnewargs_ex__"))
+HEAP_TYPE = 1 << 9
+"""The `type.__flags__` bit for a class created by a `class` statement instead of in C."""
 
 
 class Reduced:
@@ -70,12 +74,12 @@ def attributes_of(instance: Any) -> dict[str, Any]:
 
 def reduce_cached(value: Any) -> tuple[Any, ...] | None:
     """Reduce a user's `functools.cache` function by value. Returns None for other values."""
-    if isinstance(value, _LRU_WRAPPER) and is_user_module(value.__module__):
+    if isinstance(value, CACHED) and is_user_module(value.__module__):
         args = value.cache_parameters()
         information: Any = functools._CacheInfo  # noqa: SLF001
         cache_args = (value.__wrapped__, args["maxsize"], args["typed"], information)
         attributes = {**vars(value), "cache_parameters": functools.partial(dict, args)}
-        return _LRU_WRAPPER, cache_args, attributes
+        return CACHED, cache_args, attributes
     return None
 
 
@@ -89,4 +93,40 @@ def count_arguments(count: Iterator[Any]) -> tuple[Any, ...]:
     return numbers
 
 
-_LRU_WRAPPER: Any = type(functools.lru_cache(len))
+def members_of(error: BaseException) -> dict[str, Any]:
+    """Return the attributes outside `__dict__`: slots and built-in exception attributes."""
+    members: dict[str, Any] = {}
+    for cls in type(error).__mro__:
+        if cls in (BaseExceptionGroup, BaseException, object):
+            continue  # their attributes are derived from `args`
+        for name, member in vars(cls).copy().items():
+            if isinstance(member, MemberDescriptorType | GetSetDescriptorType):
+                with suppress(AttributeError):
+                    members[name] = member.__get__(error)
+    # `obj`, the object that is missing an attribute, is usually the entire deployed object. For an
+    # `OSError`, setting an attribute to None is not the same as leaving it unset.
+    left_out = ("__dict__", "__weakref__", "obj")
+    return {
+        name: value for name, value in members.items() if name not in left_out and value is not None
+    }
+
+
+def set_members(error: BaseException, members: dict[str, Any]) -> None:
+    """Set the attributes that `members_of` returned."""
+    for name, value in members.items():
+        with suppress(AttributeError, TypeError):  # some are read-only
+            object.__setattr__(error, name, value)
+
+
+def new_exception(cls: type[BaseException], args: tuple[Any, ...]) -> BaseException:
+    """Create an instance using the first base class that is implemented in C."""
+    native: Any = next(base for base in cls.__mro__ if _is_native(base))
+    try:
+        error: BaseException = native.__new__(cls, *args)
+    except Exception:  # noqa: BLE001 - `args` was modified after construction
+        error = native.__new__(cls)
+    return error
+
+
+def _is_native(cls: type) -> bool:
+    return issubclass(cls, BaseException) and not cls.__flags__ & HEAP_TYPE

@@ -12,11 +12,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from paxos_ray.machines.errors import format_error
-from paxos_ray.machines.user_code.reductions.exception_parts import (
-    members_of,
-    new_exception,
-    set_members,
-)
+from paxos_ray.machines.user_code.reductions.common import members_of, new_exception, set_members
 from paxos_ray.machines.user_code.user_modules import is_user_module
 from paxos_ray.machines.values.scalar_types import ATOMS
 
