@@ -43,7 +43,7 @@ plugins:
             docstring_section_style: list
             extensions: [docs/site/handles.py]
             # This also hides names that are public only to other parts of the package.
-            filters: ["!^_|^(authority|await_hosts|client|credentials|handle|idempotency_key|machine|model_config)$"]
+            filters: ["!^_|^(await_hosts|client|credentials|handle|idempotency_key|machine|model_config)$"]
             heading_level: 2
             inherited_members: true
             members_order: source

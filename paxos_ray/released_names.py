@@ -89,7 +89,7 @@ actors.wire                 wire.messages                       Look=QueryReques
 actors.wire                 wire.messages                       Opening=SessionOpened
 actors.wire                 wire.messages                       Result=CallResult
 actors.wire                 wire.messages                       Roster=ReplicaRoster
-actors.wire                 wire.messages                       Round=PulseRequest Turn=TurnResult
+actors.wire                 wire.messages                       Turn=TurnResult
 chaos.verdict               chaos.checks                        Check
 citizen.archiving           citizen.legacy_methods              Archiving=FormerCitizen
 citizen.copying             citizen.legacy_methods              Copying=FormerCitizen

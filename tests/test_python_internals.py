@@ -53,7 +53,7 @@ from paxos_ray.machines.user_code.reductions.common import count_arguments, redu
 from paxos_ray.machines.values.paged_snapshot import _FreedWhenWritten
 from paxos_ray.wire.codec import PickleSink, seal_into
 from paxos_ray.wire.fields import _Reducers
-from paxos_ray.wire.messages import PulseRequest
+from paxos_ray.wire.messages import CallResult
 from tests.support.soon import SOON_S
 
 # -- asyncio: the loop of a run -------------------------------------------------------------------
@@ -508,8 +508,8 @@ def test_reducer_override_is_asked_about_all_but_plain_values() -> None:
 def test_a_dispatch_table_can_add_its_entries_when_they_are_missed() -> None:
     pickler = pickle.Pickler(BytesIO(), 5)
     pickler.dispatch_table = reducers = _Reducers()
-    pickler.dump(PulseRequest._make(PulseRequest._fields))
-    assert PulseRequest in reducers
+    pickler.dump(CallResult._make(CallResult._fields))
+    assert CallResult in reducers
 
 
 def test_the_items_of_a_reduction_are_read_after_its_arguments_were_written() -> None:

@@ -7,11 +7,9 @@ from typing import Any, NamedTuple
 
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
-from paxos_ray.core.renamed import formerly_promise, takes_promise
 from paxos_ray.procession import Procession
 
 
-@formerly_promise
 class Entry(NamedTuple):
     """A log entry.
 
@@ -141,7 +139,6 @@ class Log:
         self.top = top
         self.queue.extend(entries)
 
-    @takes_promise
     def since(self, position: Position, entries: int, size: int) -> tuple[Entry, ...] | None:
         """Return the entries after `position`, up to a count and size limit.
 
@@ -154,7 +151,6 @@ class Log:
         index = self._index(position)
         return None if index is None else self._slice(index + 1, entries, size)
 
-    @takes_promise
     def after(self, position: Position) -> Sequence[Entry] | None:
         """Return all entries after `position`.
 

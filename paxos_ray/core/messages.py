@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 from paxos_ray.core.government import Cookie, Government, Republic
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Ballot, Position
-from paxos_ray.core.renamed import formerly_promise
 
 
 class Report(NamedTuple):
@@ -228,7 +227,6 @@ class Receipt(NamedTuple):
     why: str | None
 
 
-@formerly_promise
 class Outcome(NamedTuple):
     """The outcome of a ticket.
 

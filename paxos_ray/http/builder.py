@@ -19,7 +19,7 @@ from paxos_ray.http.actions import Action, Kind
 from paxos_ray.http.bodies import JsonRequest
 from paxos_ray.http.endpoints import KEY_LIFETIME, MAX_WAIT_S, Cancellation, Exchange, Started
 from paxos_ray.http.problems import MEDIA_TYPE, Problem
-from paxos_ray.http.routes import LegacyRouteName, UnknownRoute, escaped
+from paxos_ray.http.routes import UnknownRoute, escaped
 from paxos_ray.http.runs import EVENT_ID, Event, Runs
 from paxos_ray.http.shapes import Shape
 from paxos_ray.http.signatures import ResultType, Signature, adapter_of, reject_markers
@@ -283,14 +283,6 @@ class Builder:
                 openapi_extra={"parameters": self._described_parameters(path, kind)},
                 **self._names.options(kind, name, verb),
                 **options,
-            )
-        if name:
-            self._api.add_api_route(
-                path,
-                lambda: None,
-                name=f"{kind} {name}",
-                include_in_schema=False,
-                route_class_override=LegacyRouteName,
             )
 
     def _described_parameters(self, path: str, kind: Kind) -> list[Mapping[str, Any]]:

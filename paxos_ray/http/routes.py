@@ -153,14 +153,6 @@ class UnknownRoute(APIRoute):
         )
 
 
-class LegacyRouteName(APIRoute):
-    """An alias that lets `url_for` find a route by its 0.14 name. Serves no requests."""
-
-    def matches(self, scope: Scope) -> tuple[Match, Scope]:
-        """Match nothing."""
-        return Match.NONE, {}
-
-
 def _is_event_source(scope: Scope) -> bool:
     """Return whether a request is for a run's events and accepts only an event stream."""
     is_for_events = vars(scope["route"].endpoint)["kind"] == "events"

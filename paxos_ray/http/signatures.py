@@ -19,7 +19,7 @@ from typing import (
 
 from fastapi import params
 from fastapi.exceptions import RequestValidationError
-from pydantic import AliasChoices, ConfigDict, Field, PydanticUserError, TypeAdapter
+from pydantic import ConfigDict, PydanticUserError, TypeAdapter
 from pydantic.fields import FieldInfo
 
 from paxos_ray import InvalidArgument, InvalidClass, RateGrant
@@ -52,7 +52,7 @@ class Signature:
             hint = hints.get(parameter.name, Any)
             reject_markers(f"the parameter {parameter.name} of {name}", hint, parameter.default)
             if isinstance(parameter.default, FieldInfo):
-                hint = _with_field(hint, parameter.name, parameter.default)
+                hint = Annotated[hint, parameter.default]
             elif parameter.default is not parameter.empty:
                 self._defaults[parameter.name] = parameter.default
                 hint = NotRequired[hint]
@@ -117,15 +117,6 @@ class ResultType:
         if keys is None:
             return encoded(value, self._adapter)
         return encoded(value, self._adapter, partial(keys.removed, shape=self._shape))
-
-
-def _with_field(hint: Any, name: str, field: FieldInfo) -> Any:
-    """Return the annotation for a parameter whose default is a `Field(…)`."""
-    alias = field.validation_alias or field.alias
-    if not isinstance(alias, str):
-        return Annotated[hint, field]
-    # Clients that were written for release 0.14 send the parameter's own name.
-    return Annotated[hint, field, Field(validation_alias=AliasChoices(alias, name))]
 
 
 def adapter_of(annotation: Any, subject: str) -> TypeAdapter[Any]:

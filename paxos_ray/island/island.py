@@ -96,11 +96,6 @@ class Island(IslandActors):
         return Island, (self.name, self._client)
 
     @property
-    def authority(self) -> Credentials:
-        """An alias of `credentials`."""
-        return self.credentials
-
-    @property
     def credentials(self) -> Credentials:
         """Proof that this process knows the island's secret.
 

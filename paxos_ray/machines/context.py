@@ -16,7 +16,6 @@ from uuid import UUID
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
-from paxos_ray.core.renamed import formerly_promise, takes_promise
 from paxos_ray.machines.errors import InvalidArguments, NoContext
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.values.checks import Duration, milliseconds, native
@@ -66,7 +65,6 @@ MISSED = _Missed()
 """The value of the event that replaces a call's events when there are too many."""
 
 
-@formerly_promise
 @dataclass(frozen=True, slots=True)
 class Event:
     """An event that an object published while applying operation `index` of an entry."""
@@ -122,7 +120,6 @@ class Context:
         "stamp",
     )
 
-    @takes_promise
     def __init__(
         self,
         position: Position,
@@ -413,7 +410,6 @@ class _OperationDraws:
         self.random: Random | None = None
 
 
-@formerly_promise
 class Reading:
     """A query's context: the last applied log position and its stamp in ms of log time."""
 
@@ -424,6 +420,11 @@ class Reading:
     def __init__(self, position: Position, stamp: int) -> None:
         self.position = position
         self.stamp = stamp
+
+    @property
+    def promise(self) -> Position:
+        """An alias of `position`, which stored classes may use."""
+        return self.position
 
     def __getattr__(self, name: str) -> Any:
         raise NoContext(

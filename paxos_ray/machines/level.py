@@ -389,9 +389,3 @@ class Feature:
     """An actor's arrays, tensors and large bytes are stored in chunks, outside its pickle."""
     LEASE_DOWNTIME: Final = 23
     """Downtime counts toward a kept lease whose holder does not renew it afterward."""
-
-
-# Earlier releases defined these levels outside of `Feature`, and programs may import them.
-COLLECTIONS: Final = Feature.COLLECTIONS
-LARGE_VALUES: Final = Feature.LARGE_VALUES
-WALL_CLOCK: Final = Feature.WALL_CLOCK

@@ -51,19 +51,6 @@ class RelayedCall(NamedTuple):
     version: int = BASELINE_VERSION
 
 
-class PulseRequest(NamedTuple):
-    """An obsolete request for a citizen's next pulse, last sent by release 0.2.0.
-
-    The class remains because a type keeps its tag forever. See `tags`.
-    """
-
-    owner: str
-    key: str
-    calls: bytes | None
-    expected: tuple[str, ...]
-    known: int
-
-
 class CallResult(NamedTuple):
     """The result of a call to the leader.
 

@@ -10,7 +10,6 @@ from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Register
 from paxos_ray.core.position import Position
-from paxos_ray.core.renamed import formerly_promise
 from paxos_ray.machines.actors.schema.answers import Summary, group_summary
 from paxos_ray.machines.classes.recorded_failures import FailuresByEntry
 from paxos_ray.machines.level import FIRST
@@ -455,7 +454,6 @@ class Digests(NamedTuple):
     took_s: float
 
 
-@formerly_promise
 class Divergence(NamedTuple):
     """A disagreement between citizens about an object's state.
 

@@ -1,6 +1,7 @@
 """The tags that identify message types in version 4 and later.
 
-A type keeps its tag forever, even if its class moves. Add new types at the end, with new tags.
+A type keeps its tag even if its class moves, and a deleted type's tag is never reused.
+Add new types at the end, with new tags.
 """
 
 from functools import cache
@@ -12,7 +13,8 @@ _TABLE = """
  4 core.government  Citizen Government
  6 core.messages    Report Register Synchronize Write Prepare Accept Received Promised Refused
 15 core.messages    Behind Lacks Exiled Denied
-19 wire.messages    RelayedCall PulseRequest CallResult ClientAnswer QueryRequest ReplicaRoster
+19 wire.messages    RelayedCall
+21 wire.messages    CallResult ClientAnswer QueryRequest ReplicaRoster
 25 wire.messages    QueryAnswer SessionOpened Bundle TurnResult Record
 30 wire.settings    Limits Settings Autoscale TargetSize
 34 wire.reports     Identity Holdings InitialState Introduction CitizenReport Progress

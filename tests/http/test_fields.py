@@ -50,8 +50,8 @@ def test_a_field_is_enforced_and_gives_its_default(dial: Any) -> None:
     assert dial.post("/inside").json() == 5
     id = dial.post("/later").json()["id"]
     assert dial.get(f"/runs/{id}?wait_s=60").json()["result"] == 5
-    for name in ("from", "begin"):
-        assert dial.post("/turn", json={name: 3, "high": 10}).json() == [1, 10, 3]
+    assert dial.post("/turn", json={"from": 3, "high": 10}).json() == [1, 10, 3]
+    assert "body.begin" in dial.post("/turn", json={"begin": 3}).json()["fields"]
     for name in ("high", "from"):
         assert dial.post(f"/turn?{name}=3", json={"low": 1}).status_code == 422
     schemas = dial.app.openapi()["components"]["schemas"]

@@ -70,9 +70,8 @@ def test_the_location_of_a_run_has_all_prefixes(
         assert web.get(web.base_url.join(started.json()["url"])).json()["id"] == "k"
 
 
-def test_routes_are_still_found_by_their_names_of_release_0_14(serve: Any) -> None:
+def test_routes_are_found_by_name(serve: Any) -> None:
     app = serve().app
-    assert app.url_path_for("call add", key="a") == "/orders/a/add"
     assert app.url_path_for("call_add", key="a") == "/orders/a/add"
-    assert app.url_path_for("query count", key="a") == "/orders/a/count"
+    assert app.url_path_for("query_count", key="a") == "/orders/a/count"
     assert app.url_path_for("status", key="a", run_id="r") == "/orders/a/runs/r"

@@ -7,13 +7,11 @@ from typing import Any
 from paxos_ray.client.streams.cursor import Cursor
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
-from paxos_ray.core.renamed import formerly_promise
 from paxos_ray.machines.replica.event_buffer import FoundEvents, Keys, Prefix, event_size, matches
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.messages import EventRequest
 
 
-@formerly_promise
 @dataclass(frozen=True, slots=True)
 class Change:
     """An event published by an object.

@@ -127,11 +127,7 @@ _NO_TIMERS: Final[Schedule[str, _Row]] = Schedule(_Row)
 
 
 class Timers:
-    """An object's timers, by name.
-
-    Programs can reach this class through `Replica.deployed`, so its released methods must not
-    change.
-    """
+    """An object's timers, by name."""
 
     __slots__ = ("_schedule",)
 

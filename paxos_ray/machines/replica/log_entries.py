@@ -7,7 +7,6 @@ from typing import Any
 
 from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
-from paxos_ray.core.renamed import formerly_promise, takes_promise
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.errors import Malformed
 from paxos_ray.machines.operations import Batch, Open, Operation, decode, kind_in_name, without_key
@@ -59,7 +58,6 @@ class LogOperation:
         return {**fields, "error": f"{type(self.error).__name__}: {self.error}"}
 
 
-@formerly_promise
 @dataclass(frozen=True, slots=True)
 class LogEntry:
     """A committed log entry.
@@ -93,7 +91,6 @@ class LogEntry:
         return self.position
 
 
-@takes_promise
 def read_entry(
     position: Position, stamp: int, body: Any, fresh: int, replies: bytes | None
 ) -> LogEntry:

@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
-from paxos_ray.core.renamed import formerly_promise
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.classes.deployed_object import DeployedObject
@@ -61,7 +60,6 @@ A release that does not support the level rejects the snapshot.
 _VERSION = 4
 
 
-@formerly_promise
 class Applied(NamedTuple):
     """The outcome of applying one entry.
 
@@ -433,8 +431,6 @@ class Replica:
     def services(self) -> ObjectServices:
         """The services for the replica's deployed objects, which a citizen provides."""
         return self._objects.services
-
-    host = services  # the name used in earlier releases
 
     def renew_aside(self, on_stale: Callable[[DeployedObject], None]) -> None:
         """Delegate checkpointing to `on_stale` instead of doing it during calls.

@@ -170,8 +170,6 @@ class Grants(LeasedObject):
             for number, waiter in first(self.waiting.items(), most)
         ]
 
-    line = wait_queue  # its name in earlier releases
-
     def snapshot(self) -> Any:
         """Return the limit, the last number, the grants, the wait queue and any kept leases."""
         held = {number: tuple(grant) for number, grant in self.held.items()}

@@ -1,4 +1,4 @@
-"""Positions by their earlier name, `promise`."""
+"""Pickles, stored classes and the API reference also know a position as a `promise`."""
 
 import pickle
 import subprocess
@@ -7,12 +7,9 @@ import sys
 import pytest
 
 from paxos_ray import Change, Government, LogEntry, Promise
-from paxos_ray.core import Citizen, Entry, Outcome, Position
-from paxos_ray.core.log import Log
+from paxos_ray.core import Citizen, Position
 from paxos_ray.core.promise import Promise as Released
-from paxos_ray.machines.context import Context, Event, Reading
-from paxos_ray.machines.replica.log_entries import read_entry
-from paxos_ray.machines.replica.replica import Applied
+from paxos_ray.machines.context import Context, Reading
 
 AT = Position(3, 4)
 
@@ -36,27 +33,12 @@ def test_ray_sends_positions_by_their_name() -> None:
 
 
 @pytest.mark.parametrize(
-    ("cls", "others"),
-    [
-        (Entry, {"previous": AT, "stamp": 1, "body": b""}),
-        (Outcome, {"ticket": 1}),
-        (Event, {"index": 0, "object": "o", "key": None, "value": 1}),
-        (Context, {"stamp": 1}),
-        (Reading, {"stamp": 1}),
-        (LogEntry, {"stamp_ms": 1}),
-        (Change, {"index": 0, "object": "o", "key": None, "event": 1}),
-    ],
+    "instance",
+    [Context(AT, 1), Reading(AT, 1), LogEntry(AT, 1), Change(AT, 0, "o", None, 1)],
+    ids=["context", "reading", "entry", "change"],
 )
-def test_a_field_is_known_by_both_names(cls: type, others: dict[str, object]) -> None:
-    instance = cls(promise=AT, **others)
+def test_a_position_is_read_by_both_names(instance: Context | Reading | LogEntry | Change) -> None:
     assert instance.promise is instance.position is AT
-    assert cls(position=AT, **others).promise is AT
-    if isinstance(instance, tuple):
-        assert instance._replace(promise=Position(5, 6)).position == Position(5, 6)
-
-
-def test_positions_in_other_classes_are_read_by_both_names() -> None:
-    assert Applied(AT, (), 0).promise is AT
 
 
 def test_a_government_takes_either_name() -> None:
@@ -65,10 +47,3 @@ def test_a_government_takes_either_name() -> None:
     government = Government(promise=at, **named)
     assert government == Government(position=at, **named)
     assert government.promise == government.position == government.model_dump()["promise"] == at
-
-
-def test_functions_take_either_name() -> None:
-    log = Log()
-    assert log.after(promise=log.top) == log.after(position=log.top) == ()
-    assert log.since(promise=log.top, entries=1, size=1) == ()
-    assert read_entry(promise=AT, stamp=1, body=b"", fresh=0, replies=None).position is AT
