@@ -114,7 +114,7 @@ async def report_of(
     """Return a citizen's report, or None if it does not respond within `limit_s` seconds."""
     call = member.citizen.request(ReportStatus(with_digest=digest))
     report: CitizenReport | None = await router.citizens.attempt(member, call, limit_s)
-    return None if report is None else report.completed(member.introduction)
+    return report
 
 
 async def with_deputies(

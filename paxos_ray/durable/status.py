@@ -57,7 +57,7 @@ class HostStatus:
         outdated: Whether the host is about to be replaced because it runs old code, its node is
             being drained, or the island is being renewed.
         activity: The host's last known activity. Only `Island.status` fills this in.
-        release: The host's paxos_ray version. None without `activity`, and before 0.17.
+        release: The host's paxos_ray version. None without `activity`.
     """
 
     id: str

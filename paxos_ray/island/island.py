@@ -135,6 +135,7 @@ class Island(IslandActors):
         Raises:
             TimedOut: The coordinator did not respond in time.
             IslandShutDown: The island has been shut down.
+            UpgradeNeeded: The coordinator's release is too old to report the status.
             InvalidArgument: `timeout_s` is invalid.
         """
         from paxos_ray.island.status import status_from_report
@@ -147,9 +148,9 @@ class Island(IslandActors):
         attempt_s = limit_s + _COORDINATOR_DELAY_S
         report = self._control.survey(deadline, digests, limit_s, attempt_s)
         if report.release is None and not report.is_embedded:
-            from paxos_ray.transport.older_releases import with_releases
+            from paxos_ray.transport.older_releases import refuse_older_island
 
-            report = with_releases(self._client.link, report)
+            refuse_older_island(self._client.link)
         return status_from_report(self.name, report)
 
     def events(self, *, timeout_s: Duration = 30.0) -> tuple[IslandEvent, ...]:

@@ -258,7 +258,7 @@ def _can_rise(control: Control, level: int) -> bool:
     if level < LEVEL:
         return True
     introductions = introductions_of(citizens_of(control.client.link))
-    return any(citizen.supported_level > level for citizen in introductions)
+    return any(citizen.highest_level > level for citizen in introductions)
 
 
 def _tell_citizens(control: Control, level: int) -> dict[str, PendingRequest[None]]:

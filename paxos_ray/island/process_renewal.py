@@ -27,7 +27,7 @@ from paxos_ray.island.events import tell_coordinator
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.lookup import holds_name
-from paxos_ray.transport.older_releases import is_older_relay
+from paxos_ray.transport.older_releases import refuse_older_relay
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, find_named, named
 from paxos_ray.wire import calls
@@ -129,22 +129,12 @@ def read_level(control: Control, deadline: Deadline) -> int:
     return control.client.level
 
 
-def restart_older_relays(control: Control, deadline: Deadline) -> None:
-    """Have Ray restart the coordinator and deputy if they are too old for new citizens.
-
-    This happens when the renewal to the citizens' release was interrupted before it reached the
-    relays. They are not asked to leave first, because the oldest releases do not understand that
-    request. Raises `TimedOut`.
-    """
-    island, coordinator = control.client.island, control.client.coordinator
-    deputy = find_named(DEPUTY, island)
-    if deputy is not None and is_older_relay(deputy, PING_TIMEOUT_S):
-        if holds_name(island, coordinator):
-            call_ray(ray.kill, deputy, no_restart=False)
-    old_pid = control.ask(calls.alive(), deadline, attempt_s=PING_TIMEOUT_S)
-    if is_older_relay(coordinator.actor, ATTEMPT_TIMEOUT_S):
-        call_ray(ray.kill, coordinator.actor, no_restart=False)
-        _await_successor(control, old_pid, deadline)
+def check_relays(control: Control) -> None:
+    """Raise `UpgradeNeeded` if the coordinator or the deputy is too old for new citizens."""
+    island = control.client.island
+    for actor in control.client.coordinator.actor, find_named(DEPUTY, island):
+        if actor is not None:
+            refuse_older_relay(island, actor)
 
 
 def restart_relays(control: Control, deadline: Deadline) -> None:
@@ -181,11 +171,6 @@ def restart_coordinator(control: Control, deadline: Deadline) -> None:
         deputy = Peer(named(DEPUTY, island), coordinator.credentials)
         deputy.alive.remote().get(timeout=PING_TIMEOUT_S)
     _restart(coordinator)
-    _await_successor(control, old_pid, deadline)
-
-
-def _await_successor(control: Control, old_pid: int, deadline: Deadline) -> None:
-    """Wait until another process is the coordinator. Raises `TimedOut`."""
     while control.ask(calls.alive(), deadline, attempt_s=PING_TIMEOUT_S) == old_pid:
         blocking.sleep(RETRY_DELAY_S)
 

@@ -6,9 +6,6 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from paxos_ray.island.status import IslandStatus
 
-_FIRST_REPORTING = (0, 17)
-"""The first release whose hosts and deputies report their release."""
-
 
 class Process(NamedTuple):
     """A process's name in messages, its release, and its node's address."""
@@ -24,18 +21,12 @@ def processes_of(status: IslandStatus) -> list[Process]:
     coordinator = status.coordinator
     found = [(each.id, each.release, each.node_id) for each in status.citizens]
     found.append(("the coordinator", coordinator.release, coordinator.node_id))
-    hosts = [host for group in status.actors for host in group.hosts if host.activity is not None]
-    releases = [*(release for _, release, _ in found), *(host.release for host in hosts)]
-    # Among processes that are all older, one without a release is not known to differ.
-    has_newer = any(release and _numbers(release) >= _FIRST_REPORTING for release in releases)
-    unreported = "0.16 or earlier" if has_newer else None
-    if coordinator.deputy_node_id is not None:
-        release = coordinator.deputy_release or unreported
-        found.append(("the deputy", release, coordinator.deputy_node_id))
+    found.append(("the deputy", coordinator.deputy_release, coordinator.deputy_node_id))
     found.append(
         ("the second deputy", coordinator.second_deputy_release, coordinator.second_deputy_node_id)
     )
-    found += [(f"host {host.id}", host.release or unreported, host.node_id) for host in hosts]
+    hosts = [host for group in status.actors for host in group.hosts]
+    found += [(f"host {host.id}", host.release, host.node_id) for host in hosts]
     return [
         Process(name, release, addresses.get(node_id, "a lost node"))
         for name, release, node_id in found
@@ -53,7 +44,3 @@ def differences(processes: Iterable[Process]) -> list[str]:
         places = (f"{address} ({', '.join(nodes[address])})" for address in sorted(nodes))
         lines.append(f"paxos_ray {release} runs on {', '.join(places)}")
     return lines if len(lines) > 1 else []
-
-
-def _numbers(release: str) -> tuple[int, ...]:
-    return tuple(int(number) for number in release.split(".")[:2])

@@ -14,7 +14,7 @@ from paxos_ray.island import checks
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, Control
 from paxos_ray.island.events import tell_coordinator
 from paxos_ray.island.level_keeping import LevelKeeper
-from paxos_ray.island.process_renewal import replace_citizens, restart_older_relays, restart_relays
+from paxos_ray.island.process_renewal import check_relays, replace_citizens, restart_relays
 from paxos_ray.island.releases import differences, processes_of
 from paxos_ray.island.status import IslandStatus
 from paxos_ray.machines.actors.calls import Store, change_of
@@ -51,7 +51,7 @@ def renew_island(
         )
     check_size(len(old_ids) + 1, current.settings)
     checks.check_disks(control, current.settings, current.target.citizens + 1, deadline)
-    restart_older_relays(control, deadline)
+    check_relays(control)
     keeper.begin(current.republic, deadline)
     renewed = replace_citizens(control, old_ids, timeout_s, deadline, show)
     try:

@@ -5,15 +5,11 @@ process for its release would slow down every client, and is rarely necessary: o
 feature level reaches `OLDEST_SERVED`, it admits no older citizens. A client therefore checks only
 after a response with a lower level (see `client.level_gate`). Operations that add or replace
 citizens check before they start.
-
-`status` and `shutdown` skip the check, because a shutdown is one way to upgrade such an island.
 """
 
 import contextlib
-from collections.abc import Callable
-from dataclasses import replace
 from importlib import import_module
-from typing import Any, cast
+from typing import Any
 
 import ray
 from ray.exceptions import RayError
@@ -24,7 +20,7 @@ from paxos_ray.retry import Deadline
 from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.ray_internals import function_runner
 from paxos_ray.wire.errors import NotAdmitted, UpgradeNeeded, older_citizens_error
-from paxos_ray.wire.reports import Introduction, IslandReport
+from paxos_ray.wire.reports import Introduction
 
 _ANSWER_TIMEOUT_S = 2.0
 
@@ -32,11 +28,7 @@ _ANSWER_TIMEOUT_S = 2.0
 def refuse_older_island(link: Link) -> None:
     """Raise `UpgradeNeeded` if a citizen or the coordinator reports in time that it is too old."""
     refuse_older_citizens(link.island, citizens_of(link))
-    if is_older_relay(link.coordinator.actor, _ANSWER_TIMEOUT_S):
-        raise UpgradeNeeded(
-            f"the coordinator of island {link.island!r} still runs an old paxos_ray, because a "
-            f"renewal has not finished: run `paxos-ray renew {link.island}`"
-        )
+    refuse_older_relay(link.island, link.coordinator.actor)
 
 
 def citizens_of(link: Link) -> list[Any]:
@@ -70,42 +62,23 @@ def introductions_of(citizens: list[Any], limit_s: float = _ANSWER_TIMEOUT_S) ->
     return introductions
 
 
-def with_releases(link: Link, report: IslandReport) -> IslandReport:
-    """Complete a report from a coordinator before 0.17 by asking the processes themselves."""
-    peers = filter(None, (link.citizen(citizen.id) for citizen in report.citizen_reports))
-    introductions = {each.identity.id: each for each in introductions_of(list(peers))}
-    citizens = (each.completed(introductions.get(each.id)) for each in report.citizen_reports)
-
-    def own_release(_: object) -> str:
-        return str(import_module("paxos_ray.wire.version").__version__)
-
-    release = _run_in_relay(link.coordinator.actor, own_release, _ANSWER_TIMEOUT_S)
-    return replace(report, citizen_reports=tuple(citizens), release=release)
-
-
-def is_older_relay(actor: Any, limit_s: float) -> bool:
-    """Return whether a coordinator or deputy is too old, or False on timeout.
+def refuse_older_relay(island: str, actor: Any) -> None:
+    """Raise `UpgradeNeeded` if a coordinator or deputy reports in time that it is too old.
 
     An old relay's responses never include its release, so this sends it a function to run.
     """
 
-    def highest_level(_: object) -> int:
+    def highest_level(_: object) -> int:  # nested, so that it is pickled by value
         return getattr(import_module("paxos_ray.machines"), "LEVEL", 0)  # 0.1 has no levels
 
-    level = _run_in_relay(actor, highest_level, limit_s)
-    return level is not None and level < OLDEST_SERVED
-
-
-def _run_in_relay[T](actor: Any, function: Callable[[object], T], limit_s: float) -> T | None:
-    """Run a function in a relay's process and return its result, or None on timeout.
-
-    The function must be nested, so that it is pickled by value instead of by its module's name.
-    """
-    try:
+    with contextlib.suppress(RayError):
         run_in_relay = call_ray(function_runner, actor)
         if run_in_relay is None:
-            return None
-        result: Any = call_ray(ray.get, call_ray(run_in_relay, function), timeout=limit_s)
-    except RayError:
-        return None
-    return cast(T, result)
+            return
+        level = call_ray(ray.get, call_ray(run_in_relay, highest_level), timeout=_ANSWER_TIMEOUT_S)
+        if level < OLDEST_SERVED:
+            raise UpgradeNeeded(
+                f"the coordinator or deputy of island {island!r} still runs paxos_ray 0.17 or "
+                "earlier, because a renewal has not finished: install the release that its "
+                f"citizens run, and run `paxos-ray renew {island}`"
+            )

@@ -319,12 +319,8 @@ def older_citizens_error(island: str, older: Sequence[Introduction]) -> UpgradeN
         )
     return UpgradeNeeded(
         f"island {island!r} has citizens of paxos_ray 0.17 or earlier ({', '.join(sorted(ids))}), "
-        "which cannot run alongside this release. To keep it running, upgrade it through 0.18: "
-        "install that release on every node and run its `paxos-ray renew`. If the island is older "
-        "than 0.16, do the same with 0.16 first, and with 0.14 before that if it is older still. "
-        "Alternatively, if the island is stored, run `paxos-ray shutdown` and launch it with this "
-        "release; if not, make a backup with the island's own release and restore it. The manual's "
-        "page on upgrading has the steps"
+        "which cannot run alongside this release. Shut it down with its own release, after a "
+        "backup if it has no storage, and then launch or restore it with this one"
     )
 
 

@@ -131,7 +131,7 @@ class Introduction(NamedTuple):
         hands_over: Unused, like `in_pieces`.
         release: Its paxos_ray version.
         has_damage: See `EventList.has_damage`.
-        highest_level: The highest feature level that it supports, or 0 before 0.17.
+        highest_level: The highest feature level that it supports.
         keeps_level: Whether it keeps the island at `level`. See `citizen.kept_level`.
     """
 
@@ -153,11 +153,6 @@ class Introduction(NamedTuple):
     keeps_level: bool = False
 
     @property
-    def supported_level(self) -> int:
-        """The highest feature level that the citizen supports, whichever release it runs."""
-        return self.highest_level or self.level
-
-    @property
     def place(self) -> str:
         """The address of the citizen's node, or its ID if the address is unknown."""
         return self.node if self.ray_address is None else self.ray_address[0]
@@ -169,7 +164,7 @@ class DeputyReport(NamedTuple):
     Attributes:
         citizens: The IDs of the citizens that it knows and has called.
         line: Where it accepts lines.
-        release: Its paxos_ray version, or None before 0.17.
+        release: Its paxos_ray version.
     """
 
     citizens: tuple[str, ...]
@@ -189,7 +184,7 @@ class CitizenReport(NamedTuple):
             objects under the empty name. These are plain values that any release can read.
         catch_up: The `doing` and `read_bytes` of the citizen's `InstallProgress`. Set while it is
             reading a kept log, or waiting for or installing a state.
-        level: The feature level of its state. None if it or the coordinator predates 0.17.
+        level: The feature level of its state.
         offered_level: See `Introduction.level`.
         keeps_level: See `Introduction`.
         unattended_s: How long ago the latest long period began and ended in which no relay gave
@@ -259,16 +254,6 @@ class CitizenReport(NamedTuple):
     disk_problem: str = ""
     python_needs: tuple[str, ...] = ()
 
-    def completed(self, introduction: Introduction | None) -> CitizenReport:
-        """Fill in what a citizen before 0.17 omits, and what a coordinator before 0.17 drops."""
-        if self.release is not None or introduction is None:
-            return self
-        return self._replace(
-            release=introduction.release,
-            offered_level=introduction.level,
-            keeps_level=introduction.keeps_level,
-        )
-
 
 class SlowCitizen(NamedTuple):
     """A citizen that is much slower than the others, with the reason in `why`.
@@ -319,7 +304,7 @@ class Sample(NamedTuple):
 class Progress:
     """An island's progress toward its target size.
 
-    Only clients of earlier releases ask for `samples`, `events` and `environment`.
+    `samples`, `events` and `environment` are unused. They reserve their positions in the message.
 
     Attributes:
         shaped: Whether the island has reached its target size.
@@ -329,7 +314,7 @@ class Progress:
         line: Where the coordinator accepts lines.
         founder_error: The error that kept a new island's first citizen from starting, if any.
         copied_bytes: The progress of the state copy that is furthest along.
-        to_renew: The citizens that a renewal has yet to replace. None before 0.17.
+        to_renew: The citizens that a renewal has yet to replace.
     """
 
     republic: str
@@ -397,15 +382,8 @@ class IslandReport:
 
     @property
     def level(self) -> int | None:
-        """The island's feature level, or None if no citizen has responded.
-
-        Before 0.17, reports omit the level. It is then the one that all citizens offer, since the
-        coordinator raises it that far.
-        """
-        applied = [each.level for each in self.citizen_reports if each.level]
-        offered = [each.offered_level for each in self.citizen_reports if each.offered_level]
-        has_all = len(applied) == len(offered)
-        return max(applied if has_all else [*applied, min(offered)], default=None)
+        """The island's feature level, or None if no citizen has reported it."""
+        return max((each.level for each in self.citizen_reports if each.level), default=None)
 
     @property
     def keeps_level(self) -> bool:

@@ -37,7 +37,7 @@ class Citizen:
         self.introduce = Mock(**{"remote.return_value.wait": lambda _: self.introduction()})
 
     def introduction(self):
-        return SimpleNamespace(level=self.kept or self.highest, supported_level=self.highest)
+        return SimpleNamespace(level=self.kept or self.highest, highest_level=self.highest)
 
     def request(self, request):
         if self.error is None:
@@ -67,7 +67,7 @@ class Cluster:
         monkeypatch.setattr(level_keeping, "tell_coordinator", Mock())
         for name in ("checks", "check_size", "restart_starters", "report_outcome"):
             monkeypatch.setattr(renewal, name, Mock())
-        for name in ("restart_older_relays", "replace_citizens", "restart_relays", "renew_hosts"):
+        for name in ("check_relays", "replace_citizens", "restart_relays", "renew_hosts"):
             monkeypatch.setattr(renewal, name, lambda *_, name=name: self._run_stage(name))
 
     def renew(self, **options):
@@ -190,7 +190,7 @@ def test_the_nodes_can_have_a_later_release_than_the_program(cluster):
 @pytest.mark.parametrize(("to_renew", "stored"), [((), None), (("c",), TEMPORARY)])
 def test_an_early_interrupt_keeps_the_level_only_during_another_renewal(cluster, to_renew, stored):
     cluster.to_renew = to_renew
-    interrupt = cluster.interrupt("restart_older_relays")
+    interrupt = cluster.interrupt("check_relays")
     assert cluster.values.get(KEY) == stored
     assert (outcome_of(interrupt) is None) == (stored is None)
 
@@ -198,7 +198,7 @@ def test_an_early_interrupt_keeps_the_level_only_during_another_renewal(cluster,
 def test_keep_level_makes_a_kept_level_permanent_even_if_interrupted_early(cluster):
     cluster.interrupt()
     cluster.replace()
-    interrupt = cluster.interrupt("restart_older_relays", keep_level=True)
+    interrupt = cluster.interrupt("check_relays", keep_level=True)
     cluster.renew()
     assert cluster.level == OLD
     assert state_of(interrupt) is LevelState.KEPT_PERMANENTLY

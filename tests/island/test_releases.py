@@ -6,12 +6,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from paxos_ray import HostStatus, IslandStatus
+from paxos_ray import IslandStatus
 from paxos_ray.cli.output.status_table import notes, status_json
 from paxos_ray.cli.ui.live import _overview
 from paxos_ray.cli.ui.monitor import KnownState
 from paxos_ray.island import renewal
-from paxos_ray.island.releases import differences, processes_of
 from paxos_ray.island.status import status_from_report
 from paxos_ray.wire.reports import IslandReport, Node
 from tests.coordinator.reports import report
@@ -31,7 +30,7 @@ def mixed_report() -> IslandReport:
     """A report in which the citizen c runs 0.16 on its own node."""
     new = new_report()
     a, b, c = new.citizen_reports
-    c = c._replace(node="old", address="10.0.0.2", release="0.16.0", level=None, offered_level=20)
+    c = c._replace(node="old", address="10.0.0.2", release="0.16.0", offered_level=20)
     nodes = (*new.nodes, Node("old", "10.0.0.2", "", 1.0))
     return replace(new, citizen_reports=(a, b, c), nodes=nodes)
 
@@ -71,18 +70,8 @@ def test_a_citizen_that_missed_the_raise_does_not_hide_it() -> None:
     assert (raised.level, raised.keeps_level) == (21, False)
 
 
-@pytest.mark.parametrize(("release", "differs"), [("0.17.0", True), ("0.16.0", False)])
-def test_a_host_that_reports_no_release_differs_only_from_newer_processes(
-    release: str, differs: bool
-) -> None:
-    status = status_from_report("shop", replace(new_report(release=release), release=release))
-    host = HostStatus("h1", "node", 7, 128, False, activity=Mock())
-    lines = differences(processes_of(replace(status, actors=(Mock(hosts=[host]),))))
-    assert lines[:1] == ["paxos_ray 0.16 or earlier runs on 10.0.0.1 (host h1)"] * differs
-
-
 @pytest.mark.parametrize(
-    ("release", "shown"), [("0.17.0", None), ("0.18.0", "0.18.0"), (None, "0.16 or earlier")]
+    ("release", "shown"), [("0.17.0", None), ("0.18.0", "0.18.0"), (None, None)]
 )
 def test_a_deputy_on_another_release_is_named(release: str | None, shown: str | None) -> None:
     new = new_report()

@@ -52,7 +52,7 @@ SERVED = [*COMMITS][-1]
 """The only release whose processes can run alongside those of the current package."""
 
 BRIDGES = "0.14.0", "0.16.0", "0.18.0"
-"""The releases that a running island is renewed to, in order, before this one can renew it.
+"""The releases through which an island that an old release launched can have reached `SERVED`.
 
 The first is the last release that can renew an island of any earlier release. Each of the others
 can renew an island of the one before it, and the last one is served.

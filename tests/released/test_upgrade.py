@@ -136,7 +136,7 @@ def test_an_island_of_the_first_release_is_upgraded(tmp_path: Path) -> None:
         until(lambda: has_deputy(first))
         packages.install_beside(BRIDGES[0])
         first.ask(RENEW)
-        with pytest.raises(Failed, match=r"through 0\.18"):
+        with pytest.raises(Failed, match="with its own release"):
             new.ask(increment)
         for bridge in BRIDGES[1:]:
             renew_to(bridge, packages, start_client)

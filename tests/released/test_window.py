@@ -1,5 +1,5 @@
 """This release meets a real island of the last release that is too old to run alongside it. It
-rejects that island, and each way that its error names leads to a working one."""
+rejects that island, and the error's advice leads to a working one."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import pytest
 import paxos_ray
 from paxos_ray.machines.level import LEVEL, OLDEST_SERVED
 from tests.released.installed import (
-    BRIDGES,
     CITIZENS,
     COMMITS,
     RENEW,
@@ -31,9 +30,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 HERE = Path(__file__).parent
 TOO_OLD = [*COMMITS][-2]
-REFUSAL = (
-    r"has citizens of paxos_ray 0\.17 or earlier .* through 0\.18.* 0\.16 first.*shutdown.* backup"
-)
+REFUSAL = r"has citizens of paxos_ray 0\.17 or earlier .* with its own release, after a backup"
 ATTACH = "(island := paxos_ray.attach('shop'))"
 HAS_STATE_FILES = "all(not c.conversion and c.state_file_bytes for c in island.status().citizens)"
 COMMAND = (
@@ -88,10 +85,10 @@ def test_it_is_rejected_and_upgraded_by_a_shutdown_or_a_backup(tmp_path: Path) -
         for call in REFUSED_CALLS:
             assert_refused(new, f"{ATTACH}.{call}")
         code, message = new.ask(COMMAND.format("renew shop"))
-        assert (code, "through 0.18" in message) == (4, True), message
+        assert (code, "with its own release" in message) == (4, True), message
         code, message = new.ask(COMMAND.format("status shop"))
         assert (code, message.partition(":")[0]) == (0, "degraded"), message
-        assert "through 0.18" in message
+        assert "with its own release" in message
         assert new.ask(f"len({ATTACH}.status().citizens)") == 3
         assert old.ask(CITIZENS) == citizens
         assert old.ask("sorted(island.objects())") == ["albums"]
@@ -131,12 +128,12 @@ def test_processes_that_restart_with_this_release_do_no_harm(tmp_path: Path) -> 
         old.ask("os.kill(island.status().coordinator.pid, 9)")
         until(lambda: release_of(new, "coordinator") == paxos_ray.__version__)
         events = "paxos_ray.attach('shop').events()"
-        until(lambda: new.ask(f"any('through 0.18' in each.text for each in {events})"))
+        until(lambda: new.ask(f"any('with its own release' in each.text for each in {events})"))
         assert_refused(new, f"{ATTACH}.counter('sold').increment()")
         counted = old.ask("counting.stop()")
         assert sorted(counted) == list(range(1, old.ask("sold.value()") + 1))
 
-        new.ask(f"str({ATTACH}.shutdown())")
+        old.ask("str(island.shutdown())")
         new.ask(launch(tmp_path / "storage"))
         assert new.ask("island.counter('sold').value()") == len(counted)
         assert_replicas_agree(new)
@@ -158,7 +155,7 @@ def test_a_level_that_is_kept_for_a_rollback_to_it_must_be_raised_first(tmp_path
         assert new.ask(f"{ATTACH}.counter('sold').increment()") == 2
 
 
-def test_a_renewal_that_has_replaced_only_the_citizens_is_completed(tmp_path: Path) -> None:
+def test_a_renewal_that_has_replaced_only_the_citizens_is_rejected(tmp_path: Path) -> None:
     """The coordinator, its deputy, a host and a detached step are still of the old release."""
     packages = Packages(tmp_path, TOO_OLD)
     with cluster(packages) as start_client:
@@ -169,10 +166,16 @@ def test_a_renewal_that_has_replaced_only_the_citizens_is_completed(tmp_path: Pa
         until(lambda: has_deputy(old))
         citizens = old.ask(CITIZENS)
 
-        packages.install_beside(BRIDGES[-1])
+        packages.install_beside(SERVED)
         old.ask(f"island.ask('renew', float('inf'), {tuple(citizens)})")
         until(lambda: not set(old.ask(CITIZENS)) & set(citizens))
         assert release_of(old, "coordinator") == TOO_OLD
+
+        assert_refused(new, f"{ATTACH}.renew()", "a renewal has not finished")
+        between = start_client(packages.of(SERVED))
+        between.ask(f"str({ATTACH})")
+        between.ask(RENEW)
+        until(lambda: has_deputy(between))
 
         packages.install_beside()
         new.ask(f"str({ATTACH})")

@@ -65,12 +65,12 @@ async def stop_keeping_level(router: Router, membership: Membership) -> int | No
     introductions = await _fresh_introductions(router, membership)
     if not introductions:
         return None
-    level = min(each.supported_level for each in introductions)
-    if level <= router.level < max(LEVEL, *(each.supported_level for each in introductions)):
+    level = min(each.highest_level for each in introductions)
+    if level <= router.level < max(LEVEL, *(each.highest_level for each in introductions)):
         older = ", ".join(
             f"{each.identity.id} runs {each.release} on the node {each.place}"
             for each in introductions
-            if each.supported_level == level
+            if each.highest_level == level
         )
         raise UpgradeNeeded(
             f"island {router.island!r} stays at feature level {router.level}, because {older}: "
@@ -92,7 +92,7 @@ def _may_rise(router: Router) -> bool:
     ids = () if router.government is None else router.government.citizens
     known = [router.members[id].introduction if id in router.members else None for id in ids]
     return bool(ids) and all(
-        each is not None and each.supported_level > router.level and not each.keeps_level
+        each is not None and each.highest_level > router.level and not each.keeps_level
         for each in known
     )
 

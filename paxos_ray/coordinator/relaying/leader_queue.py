@@ -189,7 +189,7 @@ class LeaderQueue:
         calls: list[RelayedCall] = []
         self._room = 1 if self.full else BYTES_PER_ROUND
         self._extra_bytes = min(capacity_bytes, PULSE_BYTES) - BYTES_PER_ROUND
-        # A leader with a backlog gets nothing extra. Before 0.16, its pulses could not carry it.
+        # A leader with a backlog gets nothing extra.
         self._extra_values = 0 if self.full or self._open else EXTRA_VALUES_PER_ROUND
         while len(calls) < CALLS_PER_ROUND and (call := self._next(now)) is not None:
             if call.future.done():

@@ -48,7 +48,9 @@ def test_status_names_the_upgrade_that_old_citizens_need(
     ran = program("status", "shop", "--json")
     printed = json.loads(ran.out)
     assert (ran.code, printed["health"]) == (0, shown)
-    assert any("upgrade it" in alarm for alarm in printed["alarms"]) == (level < OLDEST_SERVED)
+    assert any("with its own release" in alarm for alarm in printed["alarms"]) == (
+        level < OLDEST_SERVED
+    )
     find_citizen.assert_called_once_with("c0")  # the silent one would delay the command
 
 
