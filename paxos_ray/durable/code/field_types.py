@@ -74,20 +74,17 @@ def with_field_types(
 ) -> Deployment | None:
     """Return the successor `new` of `current` with the `FieldTypes` of its class, `cls`.
 
-    `new` is None if nothing else changes. Unchanged code is deployed again if it has no record yet.
+    `new` is None if nothing else changes. Fingerprints ignore most annotations, so the same code is
+    deployed again if its record changes.
     """
-    if current is not None:
-        is_same = new is None or all(new[name] == current[name] for name in ("code", "fingerprint"))
-        if is_same and "field types" in current:
-            return new
     deployment = new or current
     assert deployment is not None
     others = [*companion_classes(cls), *_models_in(deployment)]
     after = _shapes_of(cls, others)
-    if new is None and not after:
+    before, changes = FieldTypes.of(deployment)
+    if new is None and _alternatives(after) <= _alternatives(before):
         return None
     generation = deployment["generation"] + (new is None)
-    before, changes = FieldTypes.of(deployment)
     if current is not None and new is not None and "field types" not in current:
         before = _pickled_shapes(current)
     changes += (
@@ -99,6 +96,10 @@ def with_field_types(
     # This program may not have imported every class.
     record = _VERSION, before | after, list(map(tuple, changes))
     return {**deployment, "generation": generation, "field types": pickle.dumps(record, 5)}
+
+
+def _alternatives(shapes: Shapes) -> set[tuple[str, str, frozenset[object]]]:
+    return {(cls, name, frozenset(of[name])) for cls, of in shapes.items() for name in of}
 
 
 def name_of(cls: type) -> str:

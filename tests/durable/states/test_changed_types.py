@@ -95,9 +95,10 @@ def deploy(
         value: str = "'paid'",
         head: str = DATACLASS,
         migrate: str = "",
+        version: int | None = None,
         **options: Any,
     ) -> Any:
-        fields = {"annotation": annotation, "head": head, "version": next(versions)}
+        fields = {"annotation": annotation, "head": head, "version": version or next(versions)}
         text = SOURCE.format(make=f"Bill(status={value})", **fields)
         (tmp_path / f"{MODULE}.py").write_text(text)
         sys.modules.pop(MODULE, None)
@@ -163,6 +164,17 @@ def test_any_other_value_loads(deploy: Deploy, old: str, value: str, new: str) -
     shop.keep()
     before = shop.status()
     assert deploy(new, value).status() == before
+
+
+def test_an_annotation_may_be_the_only_edit(island: LocalIsland, deploy: Deploy) -> None:
+    deploy("str", version=1).keep()
+    for _ in range(2):
+        with pytest.raises(MigrationFailed, match=r"Bill.status"):
+            deploy("list[str]", version=1).status()
+    assert deploy("str", version=1).status() == "'paid'"
+    generation = island.actors("shops").status().version
+    deploy("str", version=1)
+    assert island.actors("shops").status().version == generation
 
 
 def test_a_model_that_stores_enum_values_loads(deploy: Deploy) -> None:
