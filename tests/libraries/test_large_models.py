@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos_ray import testing
+from paxos_ray import QueryWrites, testing
 from paxos_ray.durable.states import state_reducer
 from tests.durable.boxes import MB, Box, Traffic
 from tests.released import models
@@ -163,3 +163,18 @@ def test_a_slice_that_was_stored_whole_answers_queries(island, boxes, monkeypatc
     assert boxes.inspect("a").state_bytes > 8_000
     island.kill_hosts()
     assert boxes["a"].get("self.it.to_pydict()") == {"a": [5, 6]}
+
+
+@pytest.mark.parametrize("rows", [10, 30_000])
+def test_a_query_may_fill_the_caches_of_a_frame(island, boxes, rows):
+    box = boxes["a"]
+    box.run(
+        f"times = pd.date_range('2020', periods={rows}, freq='s')\n"
+        "counts = pd.array(range(len(times)), dtype='Int64')\n"
+        "self.it = pd.DataFrame({'at': times, 'age': times - times[0], 'count': counts}, times)"
+    )
+    for read in "self.it.iloc[3]", "self.it.loc[self.it.index[3]]", "self.it.values", "self.it":
+        island.kill_hosts()
+        assert "2020" in box.get(f"repr({read})")
+    with pytest.raises(QueryWrites):
+        box.get("self.it.iloc.__setitem__((3, 2), 0)")

@@ -149,6 +149,9 @@ def state_digest(state: Any) -> bytes:
     return _StateReader().digest(state)
 
 
+_CACHING = "ExtensionArray", "ExtensionDtype"
+
+
 class _StateReader(GraphReader):
     def _object(self, value: Any) -> bytes:
         if isinstance(value, DurableCollection):
@@ -157,6 +160,8 @@ class _StateReader(GraphReader):
             return b"+" + self.of(count_arguments(value))
         if is_instance(value, "pyarrow", "Array"):  # a stored slice may include other rows
             return b"A" + self.of([str(value.type), table_content(value)])
+        if any(is_instance(value, "pandas.api.extensions", name) for name in _CACHING):
+            return b"P" + self.of(_without_cache(value.__reduce_ex__(4)))
         if added := added_attributes(value):
             return self._state(added) + self._without_added(value)
         return self._without_added(value)
@@ -167,6 +172,15 @@ class _StateReader(GraphReader):
         from paxos_ray.machines.user_code.reductions.state_extras import extras_of
 
         return super()._object(value) + self._state(extras_of(value))
+
+
+def _without_cache(reduction: Any) -> Any:
+    """Remove the dict in which a pandas column or type memoizes its properties when it is read."""
+    if type(reduction) is dict:
+        return {name: each for name, each in reduction.items() if name != "_cache"} or None
+    if type(reduction) is tuple:
+        return tuple(each for each in map(_without_cache, reduction) if each is not None)
+    return reduction
 
 
 def without_extras() -> AbstractContextManager[object]:

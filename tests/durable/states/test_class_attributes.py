@@ -245,3 +245,22 @@ def test_the_code_of_an_earlier_release_keeps_running_with_an_alarm(island: Loca
 class Shelf:
     def look(self) -> None:
         pass
+
+
+@pytest.mark.parametrize("kind", ["random.Random", "numpy.random.default_rng"])
+def test_actors_share_a_generator_only_if_it_is_unseeded(island: LocalIsland, kind: str) -> None:
+    module, _, name = kind.rpartition(".")
+    make = getattr(pytest.importorskip(module), name)
+
+    class Dice:
+        seeded = make(0)
+        unseeded = make()
+
+        def roll(self, name: str) -> float:
+            return getattr(self, name).random()
+
+    dice = island.actors("dice", Dice)[1]
+    for _ in range(2):  # otherwise, each new host would repeat the same numbers
+        assert dice.roll("unseeded") != dice.roll("unseeded")
+        with pytest.raises(ConstantChanged, match=r"Dice\.seeded"):
+            dice.roll("seeded")

@@ -14,7 +14,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import count
-from random import Random
 from types import FunctionType
 from typing import Any, Final
 from weakref import WeakValueDictionary
@@ -33,6 +32,7 @@ from paxos_ray.machines.user_code.checks.constant_finder import (
 )
 from paxos_ray.machines.user_code.digests.fingerprint import short_name
 from paxos_ray.machines.user_code.function_text import syntax_of
+from paxos_ray.machines.user_code.reductions.process_values import is_generator, is_seeded
 from paxos_ray.machines.user_code.user_modules import including_package_of, is_user_module
 from paxos_ray.system.fork_safety import module_lock
 
@@ -283,9 +283,11 @@ class _DataFinder(ConstantFinder):
     def _watch_cache(self, function: Any, name: str) -> None:
         pass
 
-    def _watch_pickle(self, value: Any, name: str, setter: Setter) -> None:
-        if not isinstance(value, Random):
-            super()._watch_pickle(value, name, setter)
+    def _installed_object(self, value: Any, name: str, setter: Setter | None) -> None:
+        if not is_generator(value):
+            super()._installed_object(value, name, setter)
+        elif setter is not None and is_seeded(value):  # each new host would repeat its numbers
+            self._watch_pickle(value, name, setter)
 
 
 def _no_undo(value: Any) -> None:

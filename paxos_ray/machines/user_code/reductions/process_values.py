@@ -14,6 +14,9 @@ from typing import Any, Final
 _WORDS: Final = 624
 """The number of words in a `random.Random` state, and in the seed it gets from the OS."""
 
+_UNUSED: Final = 1 << 31
+"""The first word of that state after seeding. The first draw replaces it."""
+
 _NUMPY_SEED_BITS: Final = 96
 """A longer seed is assumed to come from NumPy itself, which uses 128 random bits."""
 
@@ -68,13 +71,20 @@ def reduce_fresh(value: Any) -> tuple[Any, ...] | None:
     return kind, arguments
 
 
+def is_seeded(generator: Any) -> bool:
+    """Return whether the user evidently seeded a generator. A used `Random` does not tell."""
+    if reduce_fresh(generator) is not None:
+        return False
+    return not isinstance(generator, random.Random) or generator.getstate()[1][0] == _UNUSED
+
+
 def _is_unseeded(state: Sequence[int]) -> bool:
     """Return whether a Mersenne Twister is unused and was seeded by the OS.
 
     `Random` does not record this, but the two passes that mix a seed into the state are reversible.
     A user's seed is short and repeats, whereas the words from the OS are all different.
     """
-    if state[0] != 1 << 31:  # seeding sets this word, and the first draw replaces it
+    if state[0] != _UNUSED:
         return False
 
     def spread(word: int, factor: int) -> int:
