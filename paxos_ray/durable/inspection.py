@@ -169,6 +169,7 @@ class ActorInspection:
         running: The running turn. None if there is none or the host does not respond within 2
             seconds.
         run_id: The ID of the workflow run that occupies the actor, if any.
+        buffer_bytes: The size of the large arrays and tensors that are stored outside the pickle.
     """
 
     key: ActorKey
@@ -180,6 +181,7 @@ class ActorInspection:
     messages: tuple[WaitingMessage, ...]
     running: RunningTurn | None = None
     run_id: str | None = None
+    buffer_bytes: int = 0
 
     @property
     def collections(self) -> dict[str, StoredCollection]:
@@ -233,6 +235,7 @@ def inspection_of(
     pauses = [timer for timer in timers if not timer.method]
     if pauses and messages and messages[0].attempts:
         messages[0] = replace(messages[0], error=pauses[-1].name, next_attempt=pauses[-1].due)
+    index, _ = split_index(state or b"")
     return ActorInspection(
         key=key,
         class_name=deployment["class"],
@@ -243,6 +246,7 @@ def inspection_of(
         messages=tuple(messages),
         running=running,
         run_id=found.get("run") or None,
+        buffer_bytes=0 if index is None else sum(index.sizes),
     )
 
 
@@ -524,6 +528,11 @@ class _Reader(pickle.Unpickler):
                 return partial(_array_from_buffer, self._import(package, module, name))
             case "numpy", "_reconstruct" if self._has_buffers:
                 return _UnloadedArray
+            case "numpy", "_reconstruct":  # it accepts no stand-in for a user's subclass
+                load = self._import(package, module, name)
+                return lambda cls, *rest: (_UnloadedArray if type(cls) is _Name else load)(
+                    cls, *rest
+                )
             case "builtins", "getattr":
                 return _attribute
             case "inspect", "getattr_static":  # in a `RateGrant`

@@ -134,6 +134,21 @@ def test_commands_read_and_write(owner, embed, run, is_running):
     assert Path("shop.backup").stat().st_size
 
 
+class Model:
+    def __init__(self):
+        self.weights = os.urandom(5_000_000)
+
+    def load(self):
+        pass
+
+
+def test_commands_mention_what_is_stored_outside_a_pickle_or_backup(owner, run):
+    assert ".values" not in run("backup shop small.backup").err
+    owner.actors("models", Model)["a"].load()
+    assert "and 5,000,000 in arrays" in run("actors inspect shop models a").out
+    assert "large.backup.values/" in run("backup shop large.backup").err
+
+
 class Family:
     @paxos_ray.workflow
     async def parent(self):

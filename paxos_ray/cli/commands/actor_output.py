@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 def inspection_lines(group: str, found: ActorInspection) -> Iterator[str]:
     """Yield a heading, then an indented line per attribute, timer and message."""
     size = "not created yet" if found.attributes is None else f"{found.state_bytes:,} bytes"
+    size += f" and {found.buffer_bytes:,} in arrays" if found.buffer_bytes else ""
     host = "without a host" if found.host is None else f"on host {found.host}"
     yield f"{group}[{found.key!r}]: {found.class_name}, {size}, {host}"
     if turn := found.running:
@@ -52,6 +53,7 @@ def inspection_json(found: ActorInspection) -> dict[str, Any]:
         "class_name": found.class_name,
         "attributes": attributes and {str(name): value_json(v) for name, v in attributes.items()},
         "state_bytes": found.state_bytes,
+        "buffer_bytes": found.buffer_bytes,
         "collections": {
             name: {"kind": each.kind, "length": each.length, "size_bytes": each.size_bytes}
             for name, each in found.collections.items()

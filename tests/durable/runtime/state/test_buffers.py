@@ -308,6 +308,20 @@ def test_removing_an_actor_removes_its_chunks(stored_bytes, boxes, box, remove):
     assert MB <= stored_bytes() < 2 * MB
 
 
+class Grid(np.ndarray):
+    pass
+
+
+def test_inspection_describes_a_small_array_of_a_users_class(island):
+    class Board:
+        def make(self):
+            self.grid = np.zeros(3).view(Grid)
+
+    boards = island.actors("boards", Board)
+    boards[1].make()
+    assert "shape=(3,)" in repr(boards.inspect(1).attributes)
+
+
 def test_inspection_does_not_read_buffers(traffic, boxes, box):
     box.run("self.blob = bytes(MB); self.grid = np.ones((2, 3, MB // 8)).transpose(1, 2, 0)")
     box.run("self.small = np.arange(2)")
