@@ -125,7 +125,6 @@ machines.pickling.by_name   machines.user_code.stored_code      load_code
 machines.pickling.changed_classes machines.user_code.changed_classes Mismatch
 machines.pickling.exceptions machines.user_code.exceptions      _AlsoOperationFailed
 machines.pickling.outlines  machines.user_code.outlines         stand_in
-machines.pickling.stored_code machines.user_code.stored_code    refuse
 machines.pickling.structural_digest machines.user_code.digests.structural_digest _Empty
 machines.queue              machines.standard.queue             Queue
 machines.replica            machines.replica.replica            Applied Replica

@@ -28,7 +28,6 @@ from paxos_ray.machines.user_code.function_text import (
     definition_of,
     located,
 )
-from paxos_ray.released_names import keep_names
 
 PYTHON = "{}.{}".format(*sys.version_info)
 """This Python's major and minor version, which determine bytecode compatibility."""
@@ -137,7 +136,7 @@ def stub_for(
 ) -> CodeType:
     """Return the code to load instead of the `original`, whose identity is `content`."""
     digest = blake2b(content, digest_size=16).hexdigest()
-    text = _STUB.format(module=refuse.__module__, name=name, python=python, digest=digest)
+    text = _STUB.format(module=__name__, name=name, python=python, digest=digest)
     stub = compiled(FunctionText(name, text, free))
     _stubs.setdefault(stub, original)
     return stub
@@ -165,6 +164,3 @@ def is_generated(code: CodeType) -> bool:
 def is_generated_name(qualname: str) -> bool:
     """Return `is_generated` for the code with this qualified name."""
     return qualname.startswith(_GENERATED)
-
-
-keep_names(__name__)
