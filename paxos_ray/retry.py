@@ -1,14 +1,12 @@
 """Retry utilities: exponential backoff, deadlines and background tasks."""
 
 import asyncio
-import logging
 import math
 from collections.abc import Awaitable, Coroutine
 from typing import Any
 
 from paxos_ray.system import real_time
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 _MAX_DOUBLINGS = 64  # floats overflow after 1,023 doublings, which a long outage can reach
 

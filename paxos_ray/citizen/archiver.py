@@ -1,6 +1,5 @@
 """Writes an island's archive from a background thread in one of its citizens."""
 
-import logging
 import math
 import threading
 import time
@@ -29,12 +28,11 @@ from paxos_ray.storage.archives.encrypted import key_id_of
 from paxos_ray.storage.archives.writer import ArchiveWriter, is_takeover
 from paxos_ray.storage.copy_totals import StreamedPartsChecker, WrongTotals
 from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPart, CopyPosition
+from paxos_ray.system.logs import log
 from paxos_ray.wire.codec import seal_into
 from paxos_ray.wire.errors import IslandError, StorageError
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.urls import redact_text, redact_url
-
-log = logging.getLogger("paxos_ray")
 
 INTERVAL_S = 0.2
 """Interval in seconds for collecting new entries and, if the archive is a path, writing them."""

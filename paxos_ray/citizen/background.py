@@ -5,15 +5,13 @@ keeps the largest buffers that were freed in it. If every checkpoint had a new t
 would eventually hold a checkpoint's worth of memory.
 """
 
-import logging
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
 
 from paxos_ray.client.daemon_threads import DaemonThreads
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 
 class Background:

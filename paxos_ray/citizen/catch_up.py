@@ -10,7 +10,6 @@ handles them like any other request. The entries are stored, applied, checkpoint
 usual, so killing the process loses no progress.
 """
 
-import logging
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -22,12 +21,11 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.message_checks import is_chain
 from paxos_ray.core.messages import Behind, Denied, Request, Synchronize
 from paxos_ray.storage.kept_log import BATCH_BYTES, KeptLog
+from paxos_ray.system.logs import log
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.reports import InstallProgress
 from paxos_ray.wire.requests import ReadKeptLog
 from paxos_ray.wire.settings import CITIZEN
-
-log = logging.getLogger("paxos_ray")
 
 CATCHING_UP = Denied("catching up")
 """The reply to a withheld request. The sender treats it as no response."""

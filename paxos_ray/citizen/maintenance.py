@@ -4,7 +4,6 @@ Refreshes object checkpoints, computes digests for audits, and decides when an e
 advance log time.
 """
 
-import logging
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -25,9 +24,8 @@ from paxos_ray.machines.replica.meter import StateMeter
 from paxos_ray.machines.replica.registry import DEPLOYED
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.values.reprs import escaped_lines
+from paxos_ray.system.logs import log
 from paxos_ray.wire.reports import Digests
-
-log = logging.getLogger("paxos_ray")
 
 _KEPT_AUDITS = 4
 _MAX_THREADS = 32  # for each kind of job; most only wait for another process

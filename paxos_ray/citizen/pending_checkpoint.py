@@ -11,7 +11,6 @@ which point the checkpoint takes effect. `storage.pairing` explains the label th
 parts.
 """
 
-import logging
 import time
 from collections.abc import Callable
 from functools import partial
@@ -30,12 +29,12 @@ from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.disk_waits import on_disk
 from paxos_ray.storage.file import size_on_disk
 from paxos_ray.storage.pairing import new_label, state_path
+from paxos_ray.system.logs import log
 from paxos_ray.wire.codec import VERSION, seal_into
 
 _STEP_BYTES = 1 << 15  # approximate size of the rows written per step
 _PAUSE_SHARE = 0.5  # pause between steps, as a fraction of their duration
 
-log = logging.getLogger("paxos_ray")
 
 SHARE_OF_CACHE = 0.25
 """Rows are written when their changes reach this fraction of `Limits.cache_bytes`.

@@ -10,7 +10,6 @@ reads them. While a checkpoint is writing rows, new changes accumulate in memory
 many (`ChangedRows`), committed entries wait before being applied.
 """
 
-import logging
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
@@ -38,11 +37,10 @@ from paxos_ray.storage.file import (
     size_on_disk,
 )
 from paxos_ray.storage.pairing import check_if_suspect, finish_checkpoint, new_label
+from paxos_ray.system.logs import log
 from paxos_ray.wire.codec import VERSION, seal
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.reports import CitizenReport
-
-log = logging.getLogger("paxos_ray")
 
 PROOF = "storage"
 """The signing purpose for a file's signature, which shows whether a reader knows the secret."""

@@ -1,17 +1,15 @@
 """Writes a citizen's record. Each input is written before its results leave the citizen."""
 
-import logging
 import threading
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray.core import Legislator
+from paxos_ray.system.logs import log
 
 if TYPE_CHECKING:
     from paxos_ray.recording.files import RecordFile
     from paxos_ray.recording.recorder import Recorder
-
-log = logging.getLogger("paxos_ray")
 
 
 class RecordingLock:

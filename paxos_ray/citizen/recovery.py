@@ -4,7 +4,6 @@ A citizen either reports its state and log and then retires, or starts as the fo
 recovered island. See `core.retirement` for the rules and `island.recovery` for the procedure.
 """
 
-import logging
 import os
 import uuid
 from collections.abc import Iterable, Sequence
@@ -25,12 +24,11 @@ from paxos_ray.machines.errors import InvalidSnapshot
 from paxos_ray.machines.values.reprs import escaped_lines
 from paxos_ray.storage.copy_totals import WrongTotals
 from paxos_ray.storage.state_copy import CopyPart
+from paxos_ray.system.logs import log
 from paxos_ray.system.resources import free_memory_bytes
 from paxos_ray.wire.errors import InvalidArgument, StorageError
 from paxos_ray.wire.reports import Holdings, InitialState
 from paxos_ray.wire.signing import recovery_count, root_of
-
-log = logging.getLogger("paxos_ray")
 
 _HOW_TO_ACCEPT = "pass accept_loss=True (--accept-loss)"
 _MEMORY_PER_BYTE = 2  # memory needed per byte of state file when its rows are loaded

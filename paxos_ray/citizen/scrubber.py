@@ -7,7 +7,6 @@ that was scrubbed. A citizen that restarts, returns or joins can therefore tell 
 to do. Erasures that arrive during a scrub never delay it; they are batched into the next one.
 """
 
-import logging
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -33,10 +32,9 @@ from paxos_ray.machines.stored.file import UnreadableState
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.storage.file import decode_options
 from paxos_ray.storage.scrub_record import ScrubRecord, read_record, write_record
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import PaxosError, StorageError
 from paxos_ray.wire.reports import CitizenReport
-
-log = logging.getLogger("paxos_ray")
 
 DELAY_S = 90.0
 """The delay between an erasure and its scrub.

@@ -10,7 +10,6 @@ for each piece, which is checked on every read. A corrupt copy counts as missing
 replaces it.
 """
 
-import logging
 import threading
 import time
 from collections.abc import Container, Hashable, Iterable, Iterator
@@ -20,9 +19,8 @@ from math import inf
 from typing import Protocol
 from zlib import crc32
 
+from paxos_ray.system.logs import log
 from paxos_ray.wire.large_values import Content, digest_of
-
-log = logging.getLogger("paxos_ray")
 
 UNUSED_TIMEOUT_S = 60.0
 """A value is deleted after being neither referenced nor used for this many seconds."""

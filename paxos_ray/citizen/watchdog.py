@@ -1,6 +1,5 @@
 """Detects and logs stuck methods of deployed objects."""
 
-import logging
 import threading
 import time
 import traceback
@@ -9,8 +8,7 @@ from typing import NamedTuple
 
 from paxos_ray.machines.classes.running_method import RunningMethod, running
 from paxos_ray.system.frames import frames_of
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 STUCK_AFTER_S = 5.0
 """A method that has run for this many seconds is reported."""

@@ -7,7 +7,6 @@ coordinator again after losing it (see `retries`). All of this runs on a dedicat
 
 import asyncio
 import gc
-import logging
 import weakref
 from collections import deque
 from collections.abc import Callable, Hashable
@@ -48,6 +47,7 @@ from paxos_ray.machines.standard.roles import Ends
 from paxos_ray.machines.values.limits import MAX_NAME_LENGTH
 from paxos_ray.retry import spawn
 from paxos_ray.system import real_time
+from paxos_ray.system.logs import log
 from paxos_ray.wire import calls
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import (
@@ -67,7 +67,6 @@ from paxos_ray.wire.signing import Credentials
 if TYPE_CHECKING:
     from paxos_ray.client.streams.subscriptions import Subscriptions
 
-log = logging.getLogger("paxos_ray")
 
 IDENTIFY_TIMEOUT_S = 20.0
 """How long to wait for an island to report its cluster ID."""

@@ -14,7 +14,6 @@ imports, and those of OpenSSL and the resolver.
 import asyncio
 import atexit
 import contextlib
-import logging
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -23,8 +22,7 @@ from typing import Any
 from paxos_ray.retry import Deadline
 from paxos_ray.system import real_time
 from paxos_ray.system.fork_safety import ForkStep, module_lock, on_fork
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 # A finalizer may need the loop at any moment.
 _shared_lock = module_lock(globals(), "_shared_lock", threading.RLock)

@@ -12,15 +12,13 @@ two possible causes:
 Only the processes can tell these cases apart, so they are queried after every such response.
 """
 
-import logging
 from collections.abc import Callable
 
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.retry import spawn
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import UpgradeNeeded
-
-log = logging.getLogger("paxos_ray")
 
 
 class LevelGate:

@@ -13,7 +13,6 @@ available. Otherwise, responses carry the new list whenever the government chang
 """
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, NamedTuple
@@ -41,13 +40,12 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replica.long_queries import may_be_long
 from paxos_ray.machines.replies import Reply, decode_replies
 from paxos_ray.retry import Backoff, spawn
+from paxos_ray.system.logs import log
 from paxos_ray.wire import calls
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import NoQuorum, RayNotInitialised
 from paxos_ray.wire.fields import from_fields
 from paxos_ray.wire.messages import ClientAnswer, QueryAnswer, ReplicaRoster
-
-log = logging.getLogger("paxos_ray")
 
 CATCH_UP_S = 0.1
 """How long a lagging citizen waits to catch up before it responds."""

@@ -12,7 +12,6 @@ safe because a session applies each operation only once. The work is divided as 
 Calls that go directly to citizens are retried in `reads` and `streams`.
 """
 
-import logging
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -20,9 +19,8 @@ from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.interfaces import ConnectionLost, Link, ProcessEnded, ProcessLost
 from paxos_ray.client.leader_calls import LeaderCall, LeaderCalls, total_transfer_s
 from paxos_ray.retry import spawn
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import RELAY_RESTARTING, NoQuorum, NotAdmitted, Overloaded, TimedOut
-
-log = logging.getLogger("paxos_ray")
 
 
 class RetryingClient(Protocol):

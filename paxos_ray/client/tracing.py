@@ -4,7 +4,6 @@ Nothing here imports OpenTelemetry or has any effect unless the process has set 
 Code on the hot path first checks `API in sys.modules`, which avoids a function call.
 """
 
-import logging
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -15,8 +14,7 @@ from typing import Any, Final
 from paxos_ray.client.response import Response
 from paxos_ray.machines.operations import REGISTRY, Operation, unqualified, without_key
 from paxos_ray.system import real_time
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 API: Final = "opentelemetry.trace"
 

@@ -4,15 +4,13 @@
 citizens dead and would start them again, under names that the island's next launch needs.
 """
 
-import logging
 import os
 
 import ray
 
+from paxos_ray.system.logs import log
 from paxos_ray.transport.lookup import holds_name
 from paxos_ray.transport.worker_process import in_worker
-
-log = logging.getLogger("paxos_ray")
 
 
 def exit_if_deposed(island: str) -> None:

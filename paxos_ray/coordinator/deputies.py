@@ -10,7 +10,6 @@ started again elsewhere.
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any
@@ -27,6 +26,7 @@ from paxos_ray.coordinator.membership.nodes import lost_nodes
 from paxos_ray.coordinator.membership.placement import Needs, Suitable, needs_second_deputy
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.retry import Deadline
+from paxos_ray.system.logs import log
 from paxos_ray.transport.node_probes import choose_responsive, raylet_address
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.probes import measure_port
@@ -39,8 +39,6 @@ from paxos_ray.wire.settings import (
     SECOND_DEPUTY,
     SWEEP_INTERVAL_S,
 )
-
-log = logging.getLogger("paxos_ray")
 
 SILENT_AFTER_S = 3.0
 """How long a deputy can be unresponsive before the voters are asked whether it is lost."""

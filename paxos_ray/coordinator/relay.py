@@ -1,7 +1,6 @@
 """Code shared by the coordinator and its deputy, which both relay calls and pulses."""
 
 import asyncio
-import logging
 import os
 from contextlib import suppress
 from typing import Any
@@ -19,14 +18,13 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines.operations import encode_open
 from paxos_ray.retry import spawn
 from paxos_ray.serving.applied_log import end_process
+from paxos_ray.system.logs import log
 from paxos_ray.transport.ray_calls import as_remote, create_named, find_named, normal_priority
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
 from paxos_ray.wire.settings import COORDINATOR, RECOVERY, Settings, TargetSize, namespace
-
-log = logging.getLogger("paxos_ray")
 
 INTRODUCTION_WAIT_S = 0.25
 """How long to collect introductions before asking the citizen with the latest government."""

@@ -1,6 +1,5 @@
 """`Actors`, the handle for a group of durable actors."""
 
-import logging
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from concurrent.futures import Future, wait
@@ -55,6 +54,7 @@ from paxos_ray.machines.errors import CircularCall, InvalidClass, WrongRunState,
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, seconds, text
 from paxos_ray.retry import Backoff, Deadline
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument, Superseded, TimedOut
 from paxos_ray.wire.requests import ReportActivity
 
@@ -80,7 +80,6 @@ _WAITING_WARNING = (
 )
 _DETACHED_HINT = ". A deployment does not wait for a step with step.options(detached=True)"
 
-log = logging.getLogger("paxos_ray")
 
 _FENCE_TIMEOUT_S: Final = 10.0
 _FENCE_POLL_INTERVAL_S: Final = 0.02

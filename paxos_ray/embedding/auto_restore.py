@@ -1,6 +1,5 @@
 """Starts an embedded island from its files or its archive: `embed(auto_restore=True)`."""
 
-import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -16,12 +15,11 @@ from paxos_ray.storage.archives.layout import spans_in, written_folders
 from paxos_ray.storage.backups.encryption import PrivateKeys
 from paxos_ray.storage.inventory import is_unfinished
 from paxos_ray.storage.locations import check_parent
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument, MissingFiles, StorageError
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import Credentials
 from paxos_ray.wire.urls import redact_url
-
-log = logging.getLogger("paxos_ray")
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,5 @@
 """The thread that drives an embedded island's citizen, like a coordinator on Ray."""
 
-import logging
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -16,13 +15,11 @@ from paxos_ray.machines.errors import Malformed
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.procession.wakeup import Wakeup
 from paxos_ray.system import real_time
+from paxos_ray.system.logs import log
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import VERSION, seal
 from paxos_ray.wire.errors import Overloaded, StorageError
 from paxos_ray.wire.messages import CallResult, RelayedCall, TurnResult
-
-log = logging.getLogger("paxos_ray")
-
 
 _RELAY = "embedded"  # stands in for a coordinator ID
 _MIN_PAUSE_S = 0.002  # between idle turns

@@ -1,7 +1,6 @@
 """Serves commands and clients in other processes through the socket of an island's owner."""
 
 import asyncio
-import logging
 import os
 import pickle
 import socket
@@ -38,13 +37,12 @@ from paxos_ray.local.server import Done, outcome_of
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.system.fork_safety import ForkStep, on_fork
+from paxos_ray.system.logs import log
 from paxos_ray.wire import calls
 from paxos_ray.wire.calls import Call, Receiver, Routes
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.errors import NotAdmitted, PaxosError
 from paxos_ray.wire.requests import unknown_request_error
-
-log = logging.getLogger("paxos_ray")
 
 # How long the previous owner's commands have to reconnect before their sessions are closed.
 _RETURN_TIMEOUT_S = 3.0

@@ -5,7 +5,6 @@ been a reloader's parent or a short script, so every start checks again while ru
 are waiting.
 """
 
-import logging
 import threading
 import time
 from collections.abc import Callable, Hashable
@@ -15,6 +14,7 @@ from typing import TYPE_CHECKING, Final, cast
 from paxos_ray.client.client import Client
 from paxos_ray.machines.errors import UnknownObject, format_error
 from paxos_ray.machines.values.reprs import escaped
+from paxos_ray.system.logs import log
 
 if TYPE_CHECKING:
     from paxos_ray.durable.code.program_code import ProgramCode
@@ -24,7 +24,6 @@ _MIN_INTERVAL_S: Final = 1.0
 _MAX_CPU_SHARE: Final = 0.002
 _STOP_TIMEOUT_S: Final = 2.0
 
-log = logging.getLogger("paxos_ray")
 
 START_DELAY_S = 1.0
 """A delay that keeps the check from slowing startup and the first results."""

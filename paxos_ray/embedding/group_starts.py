@@ -5,7 +5,6 @@ group therefore stays dormant until the program passes its class or something ne
 the cases. A group that is needed still waits while its required environment variables are missing.
 """
 
-import logging
 import sys
 import threading
 from collections import Counter
@@ -20,9 +19,8 @@ from paxos_ray.embedding.unfit_processes import is_reloader
 from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.system import real_time
+from paxos_ray.system.logs import log
 from paxos_ray.wire.events import start_alarm_name
-
-log = logging.getLogger("paxos_ray")
 
 QUIET_S: Final = 5.0
 """After this long without passing a class, a program is assumed to have passed them all."""

@@ -9,7 +9,6 @@ and do not reacquire it, so they cannot starve the program.
 
 import asyncio
 import fcntl
-import logging
 import os
 import threading
 import time
@@ -29,9 +28,8 @@ from paxos_ray.storage.directory import LOCK
 from paxos_ray.storage.locations import make_directory
 from paxos_ray.storage.owner import LEAVING_TIMEOUT_S, OWNER
 from paxos_ray.system.files import lock_from
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import StorageError
-
-log = logging.getLogger("paxos_ray")
 
 STOPPING_TIMEOUT_S = 60.0
 """How long `embed` waits by default for a stopping owner, on top of its grace period."""

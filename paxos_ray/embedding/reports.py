@@ -4,7 +4,6 @@ A thread performs the coordinator's periodic work. It waits a second after the i
 importing its code, so it does not delay the program's first result.
 """
 
-import logging
 import os
 import threading
 from collections.abc import Callable, Collection
@@ -23,6 +22,7 @@ from paxos_ray.local.server import settle
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.operations import REGISTRY, encode_raise
 from paxos_ray.system import real_time
+from paxos_ray.system.logs import log
 from paxos_ray.wire import messages
 from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.events import IslandEvent, Rows, event_now, from_rows, start_alarm_name, to_rows
@@ -33,7 +33,6 @@ from paxos_ray.wire.version import __version__
 if TYPE_CHECKING:
     from paxos_ray.embedding.maintenance import Maintenance
 
-log = logging.getLogger("paxos_ray")
 
 TICK_S = 1.0
 """The interval between rounds of periodic work, and the length of a sample."""

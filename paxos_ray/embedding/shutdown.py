@@ -21,13 +21,13 @@ from paxos_ray.embedding import signals
 from paxos_ray.local.server import outcome_of, settle
 from paxos_ray.retry import Deadline
 from paxos_ray.system import real_time
+from paxos_ray.system.logs import log
 
 if TYPE_CHECKING:
     from paxos_ray.durable.calling.pending_calls import PendingCalls
     from paxos_ray.durable.runtime.observability.failure_log import FailureLog
     from paxos_ray.durable.runtime.stop_guard import StopGuard
 
-log = logging.getLogger("paxos_ray")
 
 RECORD_TIMEOUT_S = 5.0
 """How long the results of steps that finished within the grace period may take to commit."""

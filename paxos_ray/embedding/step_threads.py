@@ -5,7 +5,6 @@ here the next attempt waits for it.
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, override
@@ -22,9 +21,8 @@ from paxos_ray.local.processes import LocalProcesses, LocalStepProcess
 from paxos_ray.machines.operations import encode_close
 from paxos_ray.retry import Deadline
 from paxos_ray.system import real_time
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument
-
-log = logging.getLogger("paxos_ray")
 
 POLL_INTERVAL_S = 0.5
 """How often a step and its host poll the attempt record when there are few steps."""

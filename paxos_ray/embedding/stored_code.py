@@ -4,7 +4,6 @@ The stored files run, as they would on Ray. Only passing a class checks and depl
 supplies its migrations.
 """
 
-import logging
 import sys
 from contextlib import suppress
 from importlib.util import find_spec
@@ -15,8 +14,7 @@ from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source.loading import note_imported_source
 from paxos_ray.durable.source.pieces import SourceFiles, is_metadata
 from paxos_ray.durable.source.transfer import list_files
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 
 def compare_with_disk(client: Client, group: str, record: SourceRecord) -> None:

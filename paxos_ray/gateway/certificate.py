@@ -3,7 +3,6 @@
 import asyncio
 import binascii
 import errno
-import logging
 import re
 import ssl
 import time
@@ -14,8 +13,7 @@ from typing import NamedTuple
 
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.lines.tls import file_version
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 CHECK_INTERVAL_S = 1.0
 

@@ -1,7 +1,6 @@
 """Runs a gateway for the `gateway` command."""
 
 import asyncio
-import logging
 import os
 import socket
 from collections.abc import Callable
@@ -21,12 +20,12 @@ from paxos_ray.lines.gateway_protocol import HEARTBEAT_INTERVAL_S, Verdict, key_
 from paxos_ray.lines.server import HANDSHAKE_TIMEOUT_S
 from paxos_ray.retry import spawn
 from paxos_ray.system.files import raise_file_limit
+from paxos_ray.system.logs import log
 from paxos_ray.system.resources import reuse_large_buffers
 from paxos_ray.wire.signing import Credentials, credentials_of
 
 _POLL_INTERVAL_S = 0.1  # a signal that another thread receives does not end a wait
 
-log = logging.getLogger("paxos_ray")
 
 MAX_STRANGERS = 256
 """The maximum number of unauthenticated connections.

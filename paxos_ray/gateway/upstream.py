@@ -1,15 +1,13 @@
 """The interface between a gateway and its island."""
 
 import asyncio
-import logging
 from abc import ABC, abstractmethod
 
 from paxos_ray.embedding.command_calls import Request, Stage
 from paxos_ray.embedding.gateway_calls import GatewayWelcome
 from paxos_ray.lines.line import Done as LineDone
 from paxos_ray.local.server import Done
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 
 class Channel(ABC):

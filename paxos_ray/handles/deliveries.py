@@ -1,6 +1,5 @@
 """Takes an item from a queue and settles its delivery at the end of a `with` block."""
 
-import logging
 import threading
 import weakref
 from contextlib import suppress
@@ -19,8 +18,7 @@ from paxos_ray.machines.values.checks import Duration, milliseconds
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Backoff
 from paxos_ray.system.fork_safety import module_lock
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 MAX_PAUSE_MS = 60_000
 """The maximum backoff before retrying a job that failed in a `taking` block."""

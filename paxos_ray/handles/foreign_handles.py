@@ -5,7 +5,6 @@ same name on that island. Citizens cannot reject such handles, because after a r
 different name, an object's own handles look foreign too. The caller can tell the difference.
 """
 
-import logging
 from functools import lru_cache, partial
 from os.path import isabs
 from typing import Any
@@ -16,8 +15,7 @@ from paxos_ray.machines.classes.running_method import in_workflow
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.user_code.by_value import pack_with_code, refuse_object_ref
 from paxos_ray.machines.user_code.reducer import Reduce
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 
 class ForeignHandle(Exception):

@@ -5,7 +5,6 @@ a holder that passed `on_lost`, `loss_watch` also watches the island.
 """
 
 import asyncio
-import logging
 import os
 from collections.abc import Callable
 from contextvars import Context
@@ -25,9 +24,8 @@ from paxos_ray.machines.standard.base import imported_kinds
 from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.standard.roles import Action
 from paxos_ray.system import real_time
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import OutcomeUnknown
-
-log = logging.getLogger("paxos_ray")
 
 WARN_AFTER: Final = 0.8
 """When to call `on_lost` if there is no renewal, as a fraction of the lease or session lifetime.

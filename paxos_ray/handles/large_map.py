@@ -1,6 +1,5 @@
 """The handle for maps with large values."""
 
-import logging
 from collections.abc import Iterator
 from typing import Any
 
@@ -19,6 +18,7 @@ from paxos_ray.machines.user_code.loader import loads_in_place
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import StorageError, UpgradeNeeded, ValueLost
 from paxos_ray.wire.large_values import (
     REFERENCES_MAP,
@@ -28,8 +28,6 @@ from paxos_ray.wire.large_values import (
     prefix_of,
     unpack_value,
 )
-
-log = logging.getLogger("paxos_ray")
 
 PATIENCE_S = 10.0
 """How long a reader waits for a citizen that has the value, in seconds."""

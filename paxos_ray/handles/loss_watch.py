@@ -2,7 +2,6 @@
 
 import asyncio
 import inspect
-import logging
 import sys
 import threading
 from collections.abc import Callable
@@ -31,9 +30,8 @@ from paxos_ray.machines.errors import NotHeld, WrongKind
 from paxos_ray.machines.replica.registry import RETIRED
 from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.retry import spawn
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown, PaxosError
-
-log = logging.getLogger("paxos_ray")
 
 OnLost = Callable[[], object]
 """A function or coroutine function without arguments."""

@@ -1,6 +1,5 @@
 """Checks an upgrade against the object's earlier classes and migrations."""
 
-import logging
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -11,8 +10,7 @@ from paxos_ray.machines.classes.upgrade_history import MigrationRecord, UpgradeH
 from paxos_ray.machines.errors import ClassNeeded, MigrationChanged
 from paxos_ray.machines.user_code.digests.fingerprint import base_of, migration_name, own_code
 from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 
 class UpgradeRules(NamedTuple):

@@ -5,7 +5,6 @@ launches any that are missing. See `coordinator.membership.early_citizens`.
 """
 
 import contextlib
-import logging
 import uuid
 from concurrent.futures import Future
 from typing import Any, cast
@@ -25,6 +24,7 @@ from paxos_ray.coordinator.relaying.members import Member, launch
 from paxos_ray.core.government import Government
 from paxos_ray.island.control import RETRY_DELAY_S
 from paxos_ray.retry import Deadline
+from paxos_ray.system.logs import log
 from paxos_ray.transport.link import RayLink
 from paxos_ray.transport.older_releases import citizens_of, introductions_of
 from paxos_ray.transport.ray_calls import call_ray
@@ -33,8 +33,6 @@ from paxos_ray.wire.reports import Identity
 from paxos_ray.wire.requests import ReportDeputy
 from paxos_ray.wire.settings import DEPUTY, SECOND_DEPUTY, Settings, TargetSize
 from paxos_ray.wire.signing import Credentials
-
-log = logging.getLogger("paxos_ray")
 
 DEPUTY_WAIT_S = 10.0
 """The longest that a launch waits for the deputy. The island works without one."""

@@ -5,7 +5,6 @@ objects, and their first call should not wait for the citizen and storage code t
 """
 
 import contextlib
-import logging
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -22,6 +21,7 @@ from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.checks import Duration, flag, integer, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
+from paxos_ray.system.logs import log
 from paxos_ray.wire.calls import Call
 from paxos_ray.wire.errors import (
     IslandReplaced,
@@ -41,7 +41,6 @@ if TYPE_CHECKING:
     from paxos_ray.island.status import IslandStatus
     from paxos_ray.storage.backups.backup_file import Backup
 
-log = logging.getLogger("paxos_ray")
 
 _SETTINGS_TIMEOUT_S = 30.0
 _SERVE_POLL_INTERVAL_S = 1.0

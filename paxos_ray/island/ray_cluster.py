@@ -25,12 +25,10 @@ from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
 from paxos_ray.system.fork_safety import module_lock
+from paxos_ray.system.logs import log
 from paxos_ray.transport.ray_calls import as_remote
 from paxos_ray.wire.errors import IslandError, TimedOut, error_line
 from paxos_ray.wire.urls import redact_text, redact_url
-
-log = logging.getLogger("paxos_ray")
-
 
 _CONNECT_TIMEOUT_S = 3.0
 _MAX_SILENCE_S = 60.0  # on one connection

@@ -1,7 +1,6 @@
 """Implements `Island.renew`, which replaces the citizens, then the relays, and then the hosts."""
 
 import contextlib
-import logging
 
 import ray
 
@@ -23,13 +22,12 @@ from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.retry import Deadline
+from paxos_ray.system.logs import log
 from paxos_ray.transport.ray_calls import call_ray, find_named, names
 from paxos_ray.wire.errors import NotEnoughCitizens
 from paxos_ray.wire.events import event_now
 from paxos_ray.wire.settings import STARTER
 from paxos_ray.wire.version import __version__
-
-log = logging.getLogger("paxos_ray")
 
 
 def renew_island(

@@ -5,7 +5,6 @@ elect a leader, as they would after any other pause.
 """
 
 import contextlib
-import logging
 from collections.abc import Callable, Iterator, Sequence, Set
 from pathlib import Path
 
@@ -31,6 +30,7 @@ from paxos_ray.retry import Deadline
 from paxos_ray.storage.file import USED, citizen_id_of
 from paxos_ray.storage.inventory import RestartPlan, StoredCitizen, check_not_embedded, plan_restart
 from paxos_ray.storage.listing import fault
+from paxos_ray.system.logs import log
 from paxos_ray.transport.killed_actors import has_had_process
 from paxos_ray.transport.lookup import roots_of
 from paxos_ray.transport.ray_calls import actors_of, find_named, names
@@ -46,8 +46,6 @@ from paxos_ray.wire.errors import (
 from paxos_ray.wire.events import DAMAGE, counted, event_now
 from paxos_ray.wire.settings import CITIZEN, Settings, TargetSize
 from paxos_ray.wire.signing import NO_SECRET, Credentials
-
-log = logging.getLogger("paxos_ray")
 
 
 def list_unused_files(name: str, settings: Settings, shared: bool) -> list[StoredCitizen]:

@@ -4,7 +4,6 @@ A singleton needs arguments that outlive the program that passed them, and retri
 constructor raises.
 """
 
-import logging
 import os
 import time
 import uuid
@@ -17,13 +16,12 @@ import ray
 from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.machines.errors import format_error
 from paxos_ray.retry import Backoff
+from paxos_ray.system.logs import log
 from paxos_ray.transport.object_refs import Arguments
 from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.errors import IslandShutDown
 from paxos_ray.wire.large_values import PackedValue
-
-log = logging.getLogger("paxos_ray")
 
 INLINE_BYTES = 64 << 10
 """Arguments larger than this are stored on the island.

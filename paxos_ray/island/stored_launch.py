@@ -1,6 +1,5 @@
 """Derives a stored island's next startup settings from its files, on Ray or embedded."""
 
-import logging
 import uuid
 from dataclasses import replace
 from typing import NamedTuple
@@ -19,12 +18,11 @@ from paxos_ray.storage.archives.writer import folder_to_continue, last_launch_in
 from paxos_ray.storage.file import decode_options
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.storage.paths import is_same
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument, StorageError, WrongSecret
 from paxos_ray.wire.settings import LaunchHistory, Settings, TargetSize
 from paxos_ray.wire.signing import Credentials
 from paxos_ray.wire.urls import redact_url
-
-log = logging.getLogger("paxos_ray")
 
 
 class Omitted(NamedTuple):

@@ -1,7 +1,6 @@
 """The caller's end of a line."""
 
 import asyncio
-import logging
 from collections.abc import Callable
 
 from paxos_ray.lines.connection import LineEnd
@@ -10,10 +9,9 @@ from paxos_ray.lines.frames import ANSWER, CALL, FAILED, HELLO, FrameReader, fra
 from paxos_ray.lines.handshake import REPLY_BYTES, Handshake
 from paxos_ray.lines.local import connected
 from paxos_ray.lines.tls import client_context
+from paxos_ray.system.logs import log
 from paxos_ray.wire.codec import VERSION
 from paxos_ray.wire.reports import LineAddress
-
-log = logging.getLogger("paxos_ray")
 
 Done = Callable[[bytes | None, Exception | None], None]
 """A callback that receives a call's result or error."""

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import logging
 import socket
 import ssl
 from collections import deque
@@ -20,8 +19,6 @@ from paxos_ray.system.files import raise_file_limit
 from paxos_ray.system.resources import reuse_large_buffers
 from paxos_ray.wire.codec import VERSION, set_reply_version
 from paxos_ray.wire.reports import LineAddress
-
-log = logging.getLogger("paxos_ray")
 
 HANDSHAKE_TIMEOUT_S = 3.0
 """Seconds that a new connection has to authenticate, including the TLS handshake."""

@@ -1,14 +1,12 @@
 """Finds the caller's `agent.override`, which Pydantic AI keeps in context variables."""
 
-import logging
 import sys
 from collections.abc import Hashable
 from contextvars import ContextVar, copy_context
 from typing import Any, Final
 
 from paxos_ray.machines.context import current_context
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 LIBRARY: Final = "pydantic_ai"
 _PREFIX: Final = "_override_"  # the name prefix of variables set by `agent.override`

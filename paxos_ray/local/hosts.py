@@ -1,7 +1,6 @@
 """Runs the real durable actor hosts in threads, for an in-process island."""
 
 import asyncio
-import logging
 import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -21,6 +20,7 @@ from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.retry import Backoff, spawn
 from paxos_ray.system import real_time
+from paxos_ray.system.logs import log
 from paxos_ray.system.process_changes import Hold
 from paxos_ray.wire import calls
 from paxos_ray.wire.errors import IslandShutDown, PaxosError
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from paxos_ray.durable.data.deployment_fields import Deployed
     from paxos_ray.durable.runtime.service import HostService
 
-log = logging.getLogger("paxos_ray")
 
 UNSETTLED_POLL_INTERVAL_S = 0.01
 """A poll interval short enough to notice host changes immediately."""

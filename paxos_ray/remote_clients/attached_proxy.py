@@ -1,7 +1,6 @@
 """The part of a client's connection that is the same for a folder and a gateway."""
 
 import asyncio
-import logging
 import pickle
 import time
 from abc import abstractmethod
@@ -29,11 +28,10 @@ from paxos_ray.remote_clients.island_proxy import IslandProxy
 from paxos_ray.remote_clients.remote_client import RemoteClient
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.system import real_time
+from paxos_ray.system.logs import log
 from paxos_ray.wire import calls
 from paxos_ray.wire.errors import IslandReplaced, NoQuorum, ProcessForked
 from paxos_ray.wire.signing import Credentials
-
-log = logging.getLogger("paxos_ray")
 
 WARN_AFTER_S = 10.0
 """How long the island may be unreachable before a warning is logged.

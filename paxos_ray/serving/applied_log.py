@@ -3,7 +3,6 @@
 Recent entries and events are kept for log streams and watches.
 """
 
-import logging
 import os
 from collections.abc import Callable, Iterable, Iterator
 
@@ -18,11 +17,10 @@ from paxos_ray.machines.replica.replica import Applied, Replica
 from paxos_ray.machines.replies import encode_replies
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.log_tail import LogTail
+from paxos_ray.system.logs import log
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.fields import from_fields
 from paxos_ray.wire.messages import EventRequest
-
-log = logging.getLogger("paxos_ray")
 
 _PICKLE_BUFFER_BYTES = 4096
 """`pickle.dumps` shrinks a buffer of this size in place. Retaining a small result would leave a gap

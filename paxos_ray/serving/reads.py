@@ -8,7 +8,6 @@ without it. The replies are delivered on the citizen's next turn. Each query see
 as recent as the confirmation, so all reads are linearizable.
 """
 
-import logging
 import threading
 import time
 from collections.abc import Callable, Iterable, MutableMapping, Sequence
@@ -28,6 +27,7 @@ from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.replies import Reply, encode_replies, write_replies
 from paxos_ray.machines.values.limits import heft_of
 from paxos_ray.serving.pauses import with_pauses
+from paxos_ray.system.logs import log
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import PickleSink, is_long, reply_version, seal, unseal
 from paxos_ray.wire.errors import NotAdmitted
@@ -40,8 +40,6 @@ from paxos_ray.wire.messages import (
     RelayedCall,
     roster_of,
 )
-
-log = logging.getLogger("paxos_ray")
 
 TIME_SLICE_S = 0.02
 """Seconds for which queries may block a citizen's other work. The last query may overrun."""

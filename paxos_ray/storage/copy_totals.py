@@ -4,7 +4,6 @@ Each row has a checksum, but only the totals reveal that the source lost a row.
 """
 
 import errno
-import logging
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -20,9 +19,8 @@ from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.state_copy import CopyPart
 from paxos_ray.storage.state_file import SqliteStateFile
 from paxos_ray.storage.state_rows import ROWS_PER_STATEMENT
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import StorageError
-
-log = logging.getLogger("paxos_ray")
 
 KEYS_PER_PASS: Final = 500_000
 """`StreamedPartsChecker` keeps about this many changed keys in memory."""

@@ -5,7 +5,6 @@ accessing it are never raised.
 """
 
 import json
-import logging
 import os
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -15,9 +14,8 @@ from typing import get_args
 from zlib import crc32
 
 from paxos_ray.system.files import sync_to_disk
+from paxos_ray.system.logs import log
 from paxos_ray.wire.events import MAX_EVENTS, IslandEvent, Severity, completed
-
-log = logging.getLogger("paxos_ray")
 
 VERSION = 2
 

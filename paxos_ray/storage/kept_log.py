@@ -5,7 +5,6 @@ read it. No guarantee depends on it, so it is never fsynced, may have gaps, and 
 error.
 """
 
-import logging
 import os
 import threading
 from collections import deque
@@ -20,9 +19,8 @@ from paxos_ray.core.log import ENTRY_HEFT, NOTHING, Entry, heft
 from paxos_ray.core.position import Position
 from paxos_ray.storage.database import connect, used_bytes_in
 from paxos_ray.storage.pairing import state_path
+from paxos_ray.system.logs import log
 from paxos_ray.wire.codec import VERSION, seal, unseal
-
-log = logging.getLogger("paxos_ray")
 
 STATE_SHARE = 0.1
 """The maximum size of the kept log, as a fraction of the state size."""

@@ -5,7 +5,6 @@ computes a checksum when it writes a page to the main file, so pages in the writ
 none.
 """
 
-import logging
 import os
 from collections.abc import Callable
 from contextlib import closing, suppress
@@ -18,9 +17,8 @@ from paxos_ray.storage.database import connect, value_of
 from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.wal import SPARE, pages_in
 from paxos_ray.system.files import sync_to_disk
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import StorageError
-
-log = logging.getLogger("paxos_ray")
 
 MAX_CONVERTED_BYTES: Final = 32 << 20
 """Converting a larger file would delay the citizen's startup too long."""

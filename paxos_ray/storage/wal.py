@@ -1,16 +1,14 @@
 """Protect an SQLite database's write-ahead log (WAL), the `-wal` file."""
 
 import errno
-import logging
 import os
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from paxos_ray.system.files import sync_to_disk
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import StorageError
-
-log = logging.getLogger("paxos_ray")
 
 SPARE = "-spare"
 """The suffix of the spare hard link to a write-ahead log."""

@@ -16,7 +16,6 @@ the detour until Ray responds.
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, override
@@ -26,6 +25,7 @@ from ray.exceptions import RayError
 from paxos_ray.client.event_loop import in_thread, set_outcome
 from paxos_ray.client.interfaces import CallFailed, ProcessLost
 from paxos_ray.retry import spawn, within
+from paxos_ray.system.logs import log
 from paxos_ray.transport.citizens import HostPeer
 from paxos_ray.transport.line_rpc import ASK_HOST, Done
 from paxos_ray.transport.peer import Peer
@@ -35,8 +35,6 @@ from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.requests import ProbeProcess
 from paxos_ray.wire.signing import Credentials
-
-log = logging.getLogger("paxos_ray")
 
 SILENCE_S = 1.5
 """How long Ray calls can go unanswered before the host is probed. A host holds them for 1 s."""

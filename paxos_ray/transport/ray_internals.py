@@ -6,7 +6,6 @@ relies on.
 """
 
 import json
-import logging
 import os
 import re
 import tempfile
@@ -30,13 +29,12 @@ from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.user_code.reductions.definitions import reduce_annotated
 from paxos_ray.retry import Deadline
 from paxos_ray.system import command_line
+from paxos_ray.system.logs import log
 from paxos_ray.system.process_changes import replace
 from paxos_ray.system.resources import usable_cores
 from paxos_ray.wire.ray_versions import unsupported_ray, uses_private_ray
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.signing import root_of
-
-log = logging.getLogger("paxos_ray")
 
 
 def _skip(*_: object) -> None:

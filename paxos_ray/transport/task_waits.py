@@ -16,7 +16,6 @@ No wait depends on Ray's head node.
 
 import asyncio
 import contextlib
-import logging
 import math
 import operator
 import os
@@ -32,6 +31,7 @@ from paxos_ray.client import blocking
 from paxos_ray.retry import Deadline
 from paxos_ray.system import real_time
 from paxos_ray.system.files import lock_from
+from paxos_ray.system.logs import log
 from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.ray_internals import (
@@ -41,8 +41,6 @@ from paxos_ray.transport.ray_internals import (
     waiting_demands,
 )
 from paxos_ray.transport.worker_process import in_worker, is_fork_of_worker
-
-log = logging.getLogger("paxos_ray")
 
 QUICK_S = 0.02
 """How long every wait blocks without involving Ray."""

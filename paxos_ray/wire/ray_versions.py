@@ -1,12 +1,12 @@
 """Isolates each use of a private Ray API, so that a change in Ray breaks only that use."""
 
-import logging
 import sys
 from collections.abc import Callable
 from functools import wraps
 from inspect import iscoroutinefunction
 from typing import Any, Final, cast
 
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import UnsupportedRay
 
 TESTED_RAY: Final = "2.61"
@@ -16,8 +16,6 @@ _API_CHANGE_ERRORS: Final = (
     AttributeError,
     TypeError,
 )  # a changed module, name or signature
-
-log = logging.getLogger("paxos_ray")
 
 
 def unsupported_ray(purpose: str, cause: object) -> UnsupportedRay:

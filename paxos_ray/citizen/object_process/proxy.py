@@ -9,7 +9,6 @@ Moves an object that has grown large from the citizen's process to a separate on
 import contextlib
 import functools
 import gc
-import logging
 import os
 import pickle
 import signal
@@ -36,8 +35,7 @@ from paxos_ray.machines.replies import ERROR, Reply, Status
 from paxos_ray.machines.values.reprs import escaped_lines
 from paxos_ray.own_release import python_command
 from paxos_ray.system import anonymous_file
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 _EXIT_GRACE_S = 0.5  # when Ray kills an actor, it kills the child processes first
 _PROGRAM = "from paxos_ray.citizen.object_process import worker; worker.main()"

@@ -14,6 +14,7 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
 from paxos_ray.machines.level import FIRST, LEVEL, OLDEST_SERVED
 from paxos_ray.machines.operations import encode_raise
+from paxos_ray.system.logs import log
 from paxos_ray.transport.ray_internals import KeptLevel, store_kept_level
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
@@ -22,8 +23,6 @@ from paxos_ray.wire.events import sentence
 from paxos_ray.wire.messages import ClientAnswer
 from paxos_ray.wire.reports import Introduction
 from paxos_ray.wire.requests import KeepLevel
-
-log = logging.getLogger("paxos_ray")
 
 _POLL_INTERVAL_S = 1.0
 _RETRY_DELAY_S = 2.0

@@ -1,7 +1,6 @@
 """Creates hosts in the environment of the job that deployed them. See `transport.starter`."""
 
 import asyncio
-import logging
 import pickle
 from collections.abc import Mapping
 from functools import cached_property
@@ -15,6 +14,7 @@ from paxos_ray.durable.data.deployment_fields import environment_of
 from paxos_ray.durable.status import describe_lost_environment
 from paxos_ray.hosting.host_actor import HostActor
 from paxos_ray.machines.user_code.by_value import unpack
+from paxos_ray.system.logs import log
 from paxos_ray.transport.environments import cause_of, own_environment
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import find_named
@@ -22,8 +22,6 @@ from paxos_ray.transport.starter import create_actor
 from paxos_ray.wire.environments import Environment, without_values
 from paxos_ray.wire.requests import ReadOrigin
 from paxos_ray.wire.settings import STARTER
-
-log = logging.getLogger("paxos_ray")
 
 FIELDS = ["ray_options", "environment"]
 """The deployment fields that this module needs."""

@@ -8,7 +8,6 @@ deputy runs a supervisor of its own while the coordinator is lost.
 
 import asyncio
 import contextlib
-import logging
 import time
 from collections import defaultdict
 from collections.abc import Collection, Mapping
@@ -50,6 +49,7 @@ from paxos_ray.machines.replies import OK, decode_replies
 from paxos_ray.machines.user_code.by_value import unpack
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline, spawn, within
+from paxos_ray.system.logs import log
 from paxos_ray.transport import registry
 from paxos_ray.transport.citizens import HostPeer
 from paxos_ray.transport.hosts import relayed_hosts
@@ -62,8 +62,6 @@ from paxos_ray.wire.errors import UpgradeNeeded
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.requests import CountPlaces
 from paxos_ray.wire.settings import HOST, namespace
-
-log = logging.getLogger("paxos_ray")
 
 POLL_INTERVAL_S = 1.0
 UNSETTLED_POLL_INTERVAL_S = 0.1

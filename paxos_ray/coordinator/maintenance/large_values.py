@@ -7,7 +7,6 @@ the same way.
 """
 
 import asyncio
-import logging
 import time
 from collections.abc import Iterable
 from itertools import chain
@@ -22,11 +21,10 @@ from paxos_ray.coordinator.maintenance.lost_values import (
 )
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.system.logs import log
 from paxos_ray.transport.peer import PendingCall
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import Content
-
-log = logging.getLogger("paxos_ray")
 
 POLL_INTERVAL_S = 5.0
 """How often the citizens are polled when nothing changes, in seconds."""

@@ -1,7 +1,6 @@
 """The coordinator's single periodic survey of the citizens, for samples, metrics and alarms."""
 
 import asyncio
-import logging
 import time
 from collections.abc import Awaitable, Callable
 
@@ -9,9 +8,8 @@ from paxos_ray.coordinator.maintenance.samples import QueueMeter, SampleHistory,
 from paxos_ray.coordinator.relaying.quorum import reaches_majority
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.retry import spawn
+from paxos_ray.system.logs import log
 from paxos_ray.wire.reports import IslandReport, Sample
-
-log = logging.getLogger("paxos_ray")
 
 SAMPLE_INTERVAL_S = 1.0
 

@@ -1,7 +1,6 @@
 """Deletes the files that lost citizens left behind on the nodes, and finds other islands' files."""
 
 import asyncio
-import logging
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -17,6 +16,7 @@ from paxos_ray.storage.directory import Citizens, sweep
 from paxos_ray.storage.file import citizen_id_of, file_name
 from paxos_ray.storage.inventory import describe_file
 from paxos_ray.storage.listing import browse
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.signing import root_of
@@ -24,7 +24,6 @@ from paxos_ray.wire.signing import root_of
 CHECK_INTERVAL_S = 5.0
 RETRY_DELAY_S = 60.0
 
-log = logging.getLogger("paxos_ray")
 
 INTERVAL_S = 1.0
 """The interval between checks for files to delete, in seconds."""

@@ -1,17 +1,15 @@
 """Implements `Autoscale`: measures read throughput and sets the island's target size."""
 
 import asyncio
-import logging
 import math
 from collections import deque
 from collections.abc import Mapping
 
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.system.logs import log
 from paxos_ray.wire.requests import CountReads
 from paxos_ray.wire.settings import Autoscale
-
-log = logging.getLogger("paxos_ray")
 
 POLL_INTERVAL_S = 2.0
 """How often reads are counted, in seconds. A short window is sampled four times instead."""

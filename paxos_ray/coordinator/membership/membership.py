@@ -6,7 +6,6 @@ committed.
 """
 
 import asyncio
-import logging
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -30,13 +29,12 @@ from paxos_ray.coordinator.relaying.quorum import missing_voters
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
 from paxos_ray.retry import spawn
+from paxos_ray.system.logs import log
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.events import counted
 from paxos_ray.wire.reports import Introduction, IslandReport
 from paxos_ray.wire.settings import TargetSize
-
-log = logging.getLogger("paxos_ray")
 
 _CHECK_INTERVAL_S = 0.5
 _FIND_INTERVAL_S = 2.0

@@ -1,7 +1,6 @@
 """Tracks the cluster's nodes and translates `placement` decisions into Ray options."""
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Any
@@ -13,6 +12,7 @@ from paxos_ray.client.event_loop import in_thread
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.placement import Needs, Suitable
 from paxos_ray.retry import Backoff
+from paxos_ray.system.logs import log
 from paxos_ray.transport.ray_internals import (
     HEAD_RESOURCE,
     accelerator_names,
@@ -25,8 +25,6 @@ from paxos_ray.wire.errors import ClusterTooSmall
 from paxos_ray.wire.labels import MARKET, NODE_GROUP, NODE_ID, SPOT, ZONE
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import DEFAULT_CPUS, Settings
-
-log = logging.getLogger("paxos_ray")
 
 REFRESH_INTERVAL_S = 1.0
 MIN_NODE_AGE_S = 10.0

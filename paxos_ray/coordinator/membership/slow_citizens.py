@@ -1,7 +1,6 @@
 """Keeps slow citizens from delaying the island, using the decisions in `slowness`."""
 
 import asyncio
-import logging
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from math import inf
@@ -13,11 +12,10 @@ from paxos_ray.coordinator.membership.slowness import Cause, Delay, Verdict
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
+from paxos_ray.system.logs import log
 from paxos_ray.wire.messages import Pace
 from paxos_ray.wire.reports import SlowCitizen
 from paxos_ray.wire.settings import absence_bytes
-
-log = logging.getLogger("paxos_ray")
 
 CHECK_INTERVAL_S = 0.25
 

@@ -8,15 +8,13 @@ launched by a coordinator that can reach the control service.
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Collection
 
 from ray.exceptions import RayError
 
 from paxos_ray.coordinator.relaying.members import Member, look_up
+from paxos_ray.system.logs import log
 from paxos_ray.wire.signing import Credentials
-
-log = logging.getLogger("paxos_ray")
 
 FIND_TIMEOUT_S = 0.1
 """How long `Discovery.find` waits for Ray."""

@@ -6,9 +6,8 @@ from dataclasses import replace
 from typing import Any
 
 from paxos_ray.machines.values.reprs import escaped
+from paxos_ray.system.logs import log
 from paxos_ray.wire.events import EventList, IslandEvent, Severity, event_now
-
-log = logging.getLogger("paxos_ray")
 
 MAX_TEXT_LENGTH = 1_000
 

@@ -21,7 +21,6 @@ and is suspected if a majority of the voters have much faster disks.
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from typing import Any
@@ -31,10 +30,9 @@ from ray.exceptions import ActorUnavailableError, RayError
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.core.patience import Patience
 from paxos_ray.retry import spawn
+from paxos_ray.system.logs import log
 from paxos_ray.transport.probes import process_answers
 from paxos_ray.wire.errors import NotAdmitted
-
-log = logging.getLogger("paxos_ray")
 
 QUIET_S = 0.25
 """How long a call can be pending before the citizen is probed, and the interval between probes."""

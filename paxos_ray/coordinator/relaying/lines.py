@@ -9,7 +9,6 @@ new leader. However, it is replaced only after Ray's report or a long silence.
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple, override
@@ -28,6 +27,7 @@ from paxos_ray.lines.line import Line, connect
 from paxos_ray.lines.server import LineServer, Respond, ServedLine
 from paxos_ray.machines.operations import encode_close
 from paxos_ray.retry import Backoff, Deadline, spawn
+from paxos_ray.system.logs import log
 from paxos_ray.transport.line_rpc import ASK_CITIZEN, WATCH, line_methods
 from paxos_ray.transport.peer import CONNECT_TIMEOUT_S, LinePolicy, Peer
 from paxos_ray.transport.process_exits import ProcessTree, await_exits
@@ -44,7 +44,6 @@ WATCH_S = 3.0
 TASK_TIMEOUT_S = 30.0
 """The timeout for a check on another node, which may have to start a worker or may be lost."""
 
-log = logging.getLogger("paxos_ray")
 
 PROBE_DELAY_S = 0.02
 """The delay before asking Ray whether a suspected citizen is dead, so the election goes first."""

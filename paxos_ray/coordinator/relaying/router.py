@@ -10,7 +10,6 @@ call that it makes is safe to repeat.
 """
 
 import asyncio
-import logging
 import uuid
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -43,6 +42,7 @@ from paxos_ray.core.government import Government
 from paxos_ray.core.position import Position
 from paxos_ray.machines.level import FIRST
 from paxos_ray.retry import spawn
+from paxos_ray.system.logs import log
 from paxos_ray.wire.codec import VERSION, unseal
 from paxos_ray.wire.events import sentence
 from paxos_ray.wire.fields import BASELINE_VERSION, from_fields
@@ -50,8 +50,6 @@ from paxos_ray.wire.messages import Bundle, Pace, TurnResult
 from paxos_ray.wire.reports import Introduction
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import NO_SECRET, Credentials
-
-log = logging.getLogger("paxos_ray")
 
 REPLICATION_DELAY_S = 0.06  # between pulses from citizens that replicate the log to others
 FEW_RECIPIENTS = 5  # with more recipients than this, the replication delay grows

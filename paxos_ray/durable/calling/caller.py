@@ -4,7 +4,6 @@ Other threads only enqueue their calls.
 """
 
 import asyncio
-import logging
 import pickle
 import secrets
 import weakref
@@ -56,10 +55,9 @@ from paxos_ray.machines.user_code.by_value import Catalogue
 from paxos_ray.machines.user_code.loader import loads
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.system import real_time
+from paxos_ray.system.logs import log
 from paxos_ray.wire import calls
 from paxos_ray.wire.errors import NoQuorum, PaxosError
-
-log = logging.getLogger("paxos_ray")
 
 CHECK_INTERVAL_S = 0.05
 """How often unanswered calls are checked."""

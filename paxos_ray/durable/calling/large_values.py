@@ -9,7 +9,6 @@ leaves nothing behind. All functions in this module block while they transfer da
 """
 
 import json
-import logging
 import pickle
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -39,10 +38,9 @@ from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import TooLarge
 from paxos_ray.machines.operations import Operation
 from paxos_ray.retry import Deadline
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import OutcomeUnknown, StorageError, TimedOut, UpgradeNeeded, ValueLost
 from paxos_ray.wire.large_values import Content, JoinedValue, PackedValue, unpack_value
-
-log = logging.getLogger("paxos_ray")
 
 LARGE_BYTES: Final = (1 << 30) + (1 << 16)
 """The maximum size of a large pickle: 1 GiB plus an allowance for pickling overhead."""

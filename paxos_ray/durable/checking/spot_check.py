@@ -6,7 +6,6 @@ it stops at the end of each journal, and it skips pinned runs, which would impor
 of the program.
 """
 
-import logging
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from dataclasses import replace
@@ -31,9 +30,8 @@ from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.machines.actors.schema.run_rows import FAILED, NOTE
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Deadline
+from paxos_ray.system.logs import log
 from paxos_ray.system.process_changes import Hold
-
-log = logging.getLogger("paxos_ray")
 
 MAX_LISTED_RUNS: Final = 5_000
 MAX_REPLAYS: Final = 100

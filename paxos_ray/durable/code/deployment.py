@@ -1,7 +1,6 @@
 """Builds durable actor deployments. See `data.deployment_fields`."""
 
 import inspect
-import logging
 import pickle
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -69,9 +68,8 @@ from paxos_ray.machines.user_code.old_formats.bare_code import has_bare_bytecode
 from paxos_ray.machines.user_code.reductions.common import reduce_converted
 from paxos_ray.machines.user_code.reductions.process_values import reduce_fresh
 from paxos_ray.machines.user_code.user_modules import including_package_of, is_user_module
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument
-
-log = logging.getLogger("paxos_ray")
 
 ACTOR_CLASS: Final[Key] = ("", "")
 """The name that stored state uses for the actor's own class, so the class can be renamed."""

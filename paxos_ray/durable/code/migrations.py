@@ -7,7 +7,6 @@ that wrote it. See `Writers`.
 """
 
 import ast
-import logging
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from inspect import ismethod
@@ -37,9 +36,8 @@ from paxos_ray.machines.user_code.old_formats.bare_code import has_bare_bytecode
 from paxos_ray.machines.user_code.reductions.process_values import reduce_fresh
 from paxos_ray.machines.user_code.stored_code import text_of
 from paxos_ray.machines.user_code.text_loading import TextMigration
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument
-
-log = logging.getLogger("paxos_ray")
 
 Migrate = Callable[[Any], Any]
 

@@ -2,7 +2,6 @@
 
 import decimal
 import inspect
-import logging
 import os
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
@@ -23,9 +22,8 @@ from paxos_ray.machines.user_code.checks.constant_identity import comparison_war
 from paxos_ray.machines.user_code.checks.early_variables import early_variable_warnings
 from paxos_ray.machines.user_code.field_defaults import field_defaults_of
 from paxos_ray.machines.values.reprs import escaped
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument
-
-log = logging.getLogger("paxos_ray")
 
 _DOTENV_PATHS = ".env", "../.env"
 

@@ -28,9 +28,8 @@ from paxos_ray.machines.user_code.applications import current_application
 from paxos_ray.machines.user_code.by_value import pack_class
 from paxos_ray.machines.user_code.digests.structural_digest import examine_class
 from paxos_ray.machines.user_code.layouts import layout_of
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument
-
-log = logging.getLogger("paxos_ray")
 
 _CHOSEN = "the actors %r are deployed from source, %s. Pass source=True to make this explicit"
 _CANNOT_PIN = (

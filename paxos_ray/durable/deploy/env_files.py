@@ -4,7 +4,6 @@ Errors and warnings refer to lines by number, since any part of a line may be a 
 """
 
 import codecs
-import logging
 import os
 import re
 import sys
@@ -15,11 +14,10 @@ from io import StringIO
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.user_code.applications import without_inputs
+from paxos_ray.system.logs import log
 from paxos_ray.system.process_changes import set_variables
 from paxos_ray.wire.environments import without_values
 from paxos_ray.wire.errors import InvalidArgument
-
-log = logging.getLogger("paxos_ray")
 
 MAX_FILE_BYTES: Final = 1 << 20
 

@@ -1,6 +1,5 @@
 """Stops a program that deploys one class twice, as if each deployment constructed one actor."""
 
-import logging
 from typing import NamedTuple, Self
 from weakref import ref
 
@@ -9,8 +8,7 @@ from paxos_ray.durable.data.deployment_fields import Code, is_explicit
 from paxos_ray.durable.deploy.plans import DeployRequest
 from paxos_ray.machines.errors import AlreadyDeployed
 from paxos_ray.system import is_interactive
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 
 class PassedArguments(NamedTuple):

@@ -12,7 +12,6 @@ the class is *described* as a `Code`, whose fingerprint is compared with those k
 `deploying` stores the result. Run checks use it to test new code first.
 """
 
-import logging
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, cast
 
@@ -64,9 +63,8 @@ from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.user_code.checks.early_variables import refuse_early_variables
 from paxos_ray.machines.user_code.loader import was_sent
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument
-
-log = logging.getLogger("paxos_ray")
 
 _OUTDATED = (
     "the actors %r have newer code than this program's %s, and keep it. To go back to this code, "

@@ -3,7 +3,6 @@
 See `machines.actors.turns.retention` for the rules of retention periods.
 """
 
-import logging
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final, cast
@@ -20,6 +19,7 @@ from paxos_ray.machines.actors.schema.retention_rows import (
     DEFAULT_KEEP_S,
 )
 from paxos_ray.machines.values.checks import integer, seconds
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
 from paxos_ray.wire.requests import CountPlaces
 
@@ -27,7 +27,6 @@ MIN_KEEP_RUNS_S = 10
 
 _RETENTION = "keep_failed_runs_s", "keep_idle_actors_s"
 
-log = logging.getLogger("paxos_ray")
 
 DEFAULT_HOSTS: Final = 2
 """With two hosts, actors fail over immediately when one dies."""

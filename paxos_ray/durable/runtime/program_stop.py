@@ -7,7 +7,6 @@ with the process, and the work runs again on the next start. If the program keep
 recorded after all.
 """
 
-import logging
 import threading
 import time
 from collections.abc import Callable
@@ -21,6 +20,7 @@ from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.values.reprs import escaped_lines
 from paxos_ray.system import real_time
+from paxos_ray.system.logs import log
 
 if TYPE_CHECKING:
     from paxos_ray.client.client import Client
@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from paxos_ray.durable.runtime.observability.failure_log import FailureLog
     from paxos_ray.machines.actors.schema.step_rows import AttemptName
 
-
-log = logging.getLogger("paxos_ray")
 
 HOLD_S: Final = 60.0
 """How long after the last sign of a shutdown the program is assumed to have survived it."""

@@ -1,6 +1,5 @@
 """Computes the times of a host's schedules, and warns about skipped times and duplicates."""
 
-import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
@@ -28,9 +27,8 @@ from paxos_ray.machines.classes.call_digest import equality_digest
 from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.errors import format_error
 from paxos_ray.retry import Deadline, spawn
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument, PaxosError
-
-log = logging.getLogger("paxos_ray")
 
 MAX_WARNINGS: Final = 20
 """The maximum warnings per interval. After downtime, thousands of schedules may skip a time."""

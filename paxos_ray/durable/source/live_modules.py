@@ -10,7 +10,6 @@ misses.
 """
 
 import ast
-import logging
 import re
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -25,12 +24,12 @@ from paxos_ray.machines.user_code.applications import module_of, with_ordinary_n
 from paxos_ray.machines.user_code.imports.held_code import code_held_by
 from paxos_ray.machines.user_code.imports.import_effects import PassedCode, modules_changed_by
 from paxos_ray.machines.user_code.imports.module_names import FINDS_DATA, ModuleNames, Name, path_of
+from paxos_ray.system.logs import log
 
 _IMPORT_FUNCTIONS: Final = frozenset(
     ("import_module", "__import__", "import_string", "resolve_name", "entry_points")
 )
 _READS_METADATA: Final = re.compile(rb"importlib.*metadata|pkg_resources")
-log = logging.getLogger("paxos_ray")
 
 _HELD_WARNING: Final = (
     "%s.%s holds the %s %s.%s, and both the current and a stored version of %r use that variable, "

@@ -1,7 +1,6 @@
 """Loads a deployment's version of an application into this process."""
 
 import asyncio
-import logging
 import sys
 import threading
 import traceback
@@ -29,6 +28,7 @@ from paxos_ray.machines.user_code.applications import (
     without_inputs,
 )
 from paxos_ray.system.fork_safety import module_lock
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import StorageError
 
 _MAX_TRACEBACK_LENGTH: Final = 6_000
@@ -38,8 +38,6 @@ _REIMPORT_WARNING: Final = (
     "name the module in source=paxos_ray.Source(shared=[…]), or move the runs to the current code "
     "with move_runs"
 )
-
-log = logging.getLogger("paxos_ray")
 
 
 class ImportFailed(InvalidClass):

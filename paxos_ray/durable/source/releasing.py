@@ -1,6 +1,5 @@
 """Describes a source deployment, relative to the files that its group already has."""
 
-import logging
 import sys
 from collections.abc import Iterator, Mapping
 from functools import cached_property
@@ -34,9 +33,8 @@ from paxos_ray.machines.user_code.applications import Application, is_named, key
 from paxos_ray.machines.user_code.by_value import Catalogue, pack
 from paxos_ray.machines.user_code.digests.structural_digest import examine_class
 from paxos_ray.machines.user_code.imports.module_names import FINDS_DATA, ModuleNames
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument
-
-log = logging.getLogger("paxos_ray")
 
 _DJANGO_FOLDERS: Final = {"templates", "jinja2", "locale"}  # in any app
 

@@ -4,7 +4,6 @@ The trial runs in a separate process, since modules can change library defaults.
 """
 
 import json
-import logging
 import os
 import subprocess
 import sys
@@ -19,9 +18,8 @@ from paxos_ray.durable.source.sharing import sharing_of
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.machines.user_code.applications import module_of
 from paxos_ray.machines.user_code.imports.module_names import ModuleNames
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import TimedOut
-
-log = logging.getLogger("paxos_ray")
 
 TIMEOUT_S: Final = 600.0
 """The default timeout for both imports combined."""

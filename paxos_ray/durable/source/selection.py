@@ -1,7 +1,6 @@
 """Selects the files for a source deployment without importing or running anything."""
 
 import ast
-import logging
 import re
 import sys
 from collections.abc import Callable
@@ -20,9 +19,8 @@ from paxos_ray.durable.source.pieces import SourceFiles as SourceFiles
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.machines.user_code.applications import module_of
 from paxos_ray.machines.user_code.user_modules import MAIN_MODULES, is_installed, is_on_every_node
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument
-
-log = logging.getLogger("paxos_ray")
 
 _MOVE = "Define it at the top level of a module, and import it from there"
 _IMPORT: Final = re.compile(r"from[ \t.](?:[\w. \t]*[ \t.])?import\b|import[ \t][\w., \t]+")

@@ -5,7 +5,6 @@ which a pinned run must not see, looks the same as a setting that the program ma
 run therefore keeps its stored values, and the user is told which ones differ.
 """
 
-import logging
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -54,8 +53,7 @@ from paxos_ray.machines.user_code.outlines import error_stand_in, is_outline, is
 from paxos_ray.machines.user_code.pickled_names import lend_names
 from paxos_ray.machines.user_code.text_loading import load_migration
 from paxos_ray.machines.user_code.user_modules import MAIN_MODULES
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 _warned: WeakKeyDictionary[ProgramHosts, set[object]] = WeakKeyDictionary()
 

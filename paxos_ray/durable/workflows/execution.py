@@ -19,7 +19,6 @@ order" refer to the list in this package's docstring.
 
 import asyncio
 import decimal
-import logging
 from collections import deque
 from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from contextvars import ContextVar, copy_context
@@ -65,8 +64,7 @@ from paxos_ray.durable.workflows.steps import (
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.errors import NoContext, TooLarge, format_error
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 MAX_OPEN_STEPS: Final = 100_000
 """The maximum number of steps that one run can wait for concurrently."""

@@ -9,7 +9,6 @@ that awaits.
 Stored actor state and journals contain pickles of these classes, so they must stay in this module.
 """
 
-import logging
 import pickle
 from collections import deque
 from collections.abc import Generator, Iterator
@@ -45,6 +44,7 @@ from paxos_ray.machines.actors.schema.run_rows import OutputPage
 from paxos_ray.machines.user_code.changed_classes import unpack_result
 from paxos_ray.machines.values.checks import Duration, integer
 from paxos_ray.system import real_time
+from paxos_ray.system.logs import log
 
 if TYPE_CHECKING:
     from paxos_ray.durable.workflows.client.asking import Asking
@@ -55,7 +55,6 @@ ASK_TIMEOUT_S: Final = 60.0
 
 _GAP_WARNING: Final = "%r has dropped its oldest output, so this reader skips offsets %d to %d"
 
-log = logging.getLogger("paxos_ray")
 
 _pickled_ids: ContextVar[set[str] | None] = ContextVar("paxos_ray pickled runs", default=None)
 

@@ -1,6 +1,5 @@
 """Validates and sends a request to start a run, from a program, method or step."""
 
-import logging
 import sys
 from contextlib import suppress
 from functools import partial
@@ -72,6 +71,7 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Deadline
 from paxos_ray.system import real_time
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument, ProcessForked, TimedOut
 
 _START_BYTES: Final = 2_048  # weight of a pending start, excluding arguments and attributes
@@ -87,7 +87,6 @@ _OWN_ID_WARNING: Final = (
     "workflow"
 )
 
-log = logging.getLogger("paxos_ray")
 
 _next_warnings: dict[tuple[str, type], Deadline] = {}  # keyed by group and error type
 

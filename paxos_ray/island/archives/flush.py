@@ -5,7 +5,6 @@ final flush.
 """
 
 import contextlib
-import logging
 import time
 from typing import Any
 
@@ -19,6 +18,7 @@ from paxos_ray.retry import Deadline
 from paxos_ray.storage.archives.layout import archiving_citizen
 from paxos_ray.storage.archives.writer import TAKEOVER_ADVICE, is_takeover
 from paxos_ray.storage.paths import is_url
+from paxos_ray.system.logs import log
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.errors import (
@@ -30,8 +30,6 @@ from paxos_ray.wire.errors import (
 )
 from paxos_ray.wire.reports import Holdings, Progress
 from paxos_ray.wire.signing import Credentials, root_of
-
-log = logging.getLogger("paxos_ray")
 
 _ANSWER_TIMEOUT_S = 2.0  # doubled on each retry
 _RETRY_DELAY_S = 0.1

@@ -1,6 +1,5 @@
 """Reads state from a backup or archive for a restored island's first citizen."""
 
-import logging
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
@@ -44,6 +43,7 @@ from paxos_ray.storage.backups.encryption import NO_KEYS, KeyNeeded, PrivateKeys
 from paxos_ray.storage.locations import reading, reject_folder, url_of
 from paxos_ray.storage.paths import PathName
 from paxos_ray.storage.state_copy import CopyProgress
+from paxos_ray.system.logs import log
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import (
     InvalidArgument,
@@ -57,8 +57,6 @@ from paxos_ray.wire.reports import InitialState
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import Credentials, credentials_of
 from paxos_ray.wire.urls import redact_url
-
-log = logging.getLogger("paxos_ray")
 
 # The size of a batch of log entries. The citizen writes changed rows after each batch.
 _BATCH_BYTES = 8 << 20

@@ -1,6 +1,5 @@
 """Writes a backup of a running island. `saved_state` reads it."""
 
-import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace
@@ -36,12 +35,11 @@ from paxos_ray.storage.backups.replacement import Replacement, delete_abandoned_
 from paxos_ray.storage.copy_totals import WrongTotals
 from paxos_ray.storage.locations import is_backup_folder, new_backup_url, url_of, writing
 from paxos_ray.storage.paths import PathName
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import TimedOut
 from paxos_ray.wire.events import counted, event_now
 from paxos_ray.wire.large_values import Content, split_key
 from paxos_ray.wire.urls import redact_url
-
-log = logging.getLogger("paxos_ray")
 
 
 def write_backup(

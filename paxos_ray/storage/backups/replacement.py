@@ -6,7 +6,6 @@ has deleted the unused ones. It therefore never deletes a value that a concurren
 
 import errno
 import fcntl
-import logging
 import os
 import re
 import tempfile
@@ -21,13 +20,13 @@ from paxos_ray.storage.backups.folder_lock import FolderLock
 from paxos_ray.storage.backups.value_files import FILE_NAME, KEY_SUFFIX, key_file_of, value_name
 from paxos_ray.storage.locations import SUFFIX, delete, names_in, store_timeout
 from paxos_ray.storage.paths import is_url
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.urls import redact_url
 
 _MAX_UNLOCKED_AGE_S = 86_400
 
-log = logging.getLogger("paxos_ray")
 
 CLEANUP_TIMEOUT_S = 2.0
 """How long a failed backup waits for the store while it cleans up."""

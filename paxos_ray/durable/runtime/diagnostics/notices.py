@@ -1,6 +1,5 @@
 """Reports mistakes that a host finds while running user code."""
 
-import logging
 import threading
 from contextlib import suppress
 from itertools import islice
@@ -15,8 +14,7 @@ from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.values.reprs import escaped, escaped_lines
 from paxos_ray.retry import Deadline
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 MAX_NOTICES: Final = 100
 """The maximum number of distinct notices that one host logs."""

@@ -6,7 +6,6 @@ undone those calls, the run would continue without their effects. Only the user 
 retry that would keep such work is rejected until the user chooses.
 """
 
-import logging
 import pickle
 import re
 from collections import Counter
@@ -34,11 +33,10 @@ from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
 from paxos_ray.machines.errors import WrongRunState
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.reprs import escaped
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import (
     InvalidArgument,
 )
-
-log = logging.getLogger("paxos_ray")
 
 _CHILD_ADVICE: Final = (
     "Retry each such child before the parent, with from_step and new_keys=True if its work was "

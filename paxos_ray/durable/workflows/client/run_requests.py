@@ -13,7 +13,6 @@ responsible for a child's failure once it has seen it. See `machines.actors.runs
 these rules.
 """
 
-import logging
 import pickle
 from collections.abc import Callable
 from contextlib import suppress
@@ -76,13 +75,12 @@ from paxos_ray.machines.values.limits import within_name_limit
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.machines.values.scalar_types import ATOMS
 from paxos_ray.retry import Deadline
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import (
     InvalidArgument,
     PaxosError,
 )
 from paxos_ray.wire.large_values import Content
-
-log = logging.getLogger("paxos_ray")
 
 CHOICE_TIMEOUT_S: Final = 10.0
 """How long a retry waits to learn which code version a pinned run will use."""

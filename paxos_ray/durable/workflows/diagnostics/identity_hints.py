@@ -1,6 +1,5 @@
 """Describes a run's steps to users, and which arguments keep a replay from recognizing one."""
 
-import logging
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -21,8 +20,7 @@ from paxos_ray.durable.workflows.steps import Step
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.user_code.annotations import signature_of
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.system.logs import log
 
 _NAMED_STEPS: Final = 5  # a run can wait for up to 100,000 steps
 

@@ -6,7 +6,6 @@ the caller's process and uses ordinary queries, so it works for any client.
 """
 
 import asyncio
-import logging
 from collections import defaultdict
 from contextlib import suppress
 from contextvars import Context
@@ -27,9 +26,8 @@ from paxos_ray.machines.actors.schema.retention_rows import KEEP_FAILED_RUNS, KE
 from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.actors.schema.run_rows import ENDED, FAILED, FINAL, RunRecord
 from paxos_ray.retry import Deadline, spawn
+from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import PaxosError
-
-log = logging.getLogger("paxos_ray")
 
 CHECK_TIMEOUT_S: Final = 5.0
 """The longest that a check can delay a repeated start."""
