@@ -15,7 +15,7 @@ from rich.console import Console
 import paxos_ray
 from benchmarks.calm import spinning
 from benchmarks.report import Report
-from paxos_ray.coordinator.membership.leader_placement import HANDOVER_BURST
+from paxos_ray.coordinator.membership.relay_placement import HANDOVER_BURST
 from paxos_ray.coordinator.relaying.failure_detector import WINDOW_S
 from paxos_ray.wire.settings import DEPUTY_IDLE_TIMEOUT_S
 from tests.cluster import work

@@ -331,7 +331,7 @@ def patient_senders(monkeypatch: pytest.MonkeyPatch) -> None:
     Otherwise, if the machine stalls while a sender looks up the recipient's methods, the sender
     skips that check.
     """
-    monkeypatch.setattr("paxos_ray.handles.recipients.READ_TIMEOUT_S", SOON_S)
+    monkeypatch.setattr("paxos_ray.handles.sending.READ_TIMEOUT_S", SOON_S)
 
 
 @pytest.fixture

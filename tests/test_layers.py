@@ -94,7 +94,7 @@ DURABLE = (
 # The same for the store of durable actors.
 STORE = ("schema", "holdings", "tables", "turns", "permits", "admission", "runs")
 STORE += ("methods", "store")
-STORE += ("calls", "starts")  # for its callers
+STORE += ("calls",)  # for its callers
 
 # The same for the simulator in `tests`.
 SIMULATOR = ("world", "schedules", "workloads", "scenario", "exhaustive", "commands")

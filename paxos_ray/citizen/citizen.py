@@ -19,7 +19,6 @@ from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.catch_up import CATCHING_UP, CatchUp
 from paxos_ray.citizen.clock import WallClock
 from paxos_ray.citizen.event_copy import EventCopy
-from paxos_ray.citizen.freed_packs import FreedPacks
 from paxos_ray.citizen.kept_level import offered_level
 from paxos_ray.citizen.pace import PaceMeter
 from paxos_ray.citizen.pending_calls import PendingCalls
@@ -28,10 +27,9 @@ from paxos_ray.citizen.recovery import Recovery, start_as_founder
 from paxos_ray.citizen.scrubber import Scrubber
 from paxos_ray.citizen.snapshots.transfer import SnapshotTransfer
 from paxos_ray.citizen.state import CitizenState
-from paxos_ray.citizen.status import StatusReporter
+from paxos_ray.citizen.status import StatusReporter, watchdog
 from paxos_ray.citizen.surroundings import Surroundings
-from paxos_ray.citizen.value_service import ValueService
-from paxos_ray.citizen.watchdog import watchdog
+from paxos_ray.citizen.value_service import FreedPacks, ValueService
 from paxos_ray.core import Position, Pulse
 from paxos_ray.core import government as core
 from paxos_ray.core.messages import THROTTLED, Outcome, Receipt, Reply

@@ -21,7 +21,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.stored.tables import Checkpoint
-from paxos_ray.serving.history import copy_history
+from paxos_ray.serving.applied_log import copy_history
 from paxos_ray.serving.pauses import Pacer
 from paxos_ray.storage.applied import AppliedRecord
 from paxos_ray.storage.disk import CheckpointWriter, Disk, Outdated

@@ -28,7 +28,7 @@ from paxos_ray.core.messages import Kept
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.classes.missing_class import ReplayNeedsPython
 from paxos_ray.machines.errors import InvalidSnapshot
-from paxos_ray.serving.history import restore_history
+from paxos_ray.serving.applied_log import restore_history
 from paxos_ray.storage.applied import AppliedRecord
 from paxos_ray.storage.copy_totals import check_totals
 from paxos_ray.storage.disk import Disk

@@ -1,9 +1,9 @@
 """Decides which garbage to purge next from a citizen's state file, and how fast.
 
-There are two kinds of garbage (see `storage.state_rows`). Rows in a large removed range slow down
-every read of that range, so they are purged first. Removal marks (tombstones) only take up space,
-but a copy of the file must start over if a mark that it needs is gone. Marks are therefore kept if
-a copy has asked for them recently.
+There are two kinds of garbage (see `storage.state_transaction`). Rows in a large removed range slow
+down every read of that range, so they are purged first. Removal marks (tombstones) only take up
+space, but a copy of the file must start over if a mark that it needs is gone. Marks are therefore
+kept if a copy has asked for them recently.
 """
 
 import time

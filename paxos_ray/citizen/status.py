@@ -2,9 +2,13 @@
 
 import os
 import threading
+import time
+import traceback
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.event_copy import EventCopy
@@ -13,16 +17,82 @@ from paxos_ray.citizen.pace import PaceMeter
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.scrubber import Scrubber
 from paxos_ray.citizen.state import CitizenState
-from paxos_ray.citizen.watchdog import POLL_INTERVAL_S, Watchdog
+from paxos_ray.machines.classes.running_method import RunningMethod, running
 from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.digest import digest
 from paxos_ray.serving.reads import LeaderReads, ReplicaQueries
 from paxos_ray.storage.disk_space import measure_disk
+from paxos_ray.system.frames import frames_of
+from paxos_ray.system.logs import log
 from paxos_ray.system.resources import free_memory_bytes, resident_bytes
 from paxos_ray.wire.reports import CitizenReport, InstallProgress, Introduction
 from paxos_ray.wire.settings import TargetSize
 from paxos_ray.wire.version import __version__
+
+STUCK_AFTER_S = 5.0
+"""A method that has run for this many seconds is reported."""
+
+POLL_INTERVAL_S = 0.5
+
+_LOGGED_FRAMES = 8
+
+
+class StuckMethod(NamedTuple):
+    """A method, such as `Orders.place`, that has been running on `object` for `seconds`."""
+
+    object: str
+    method: str
+    seconds: float
+
+
+class Watchdog:
+    """Detects and logs stuck methods of deployed objects.
+
+    Samples the methods that this process is running, so that calls avoid reading a clock.
+    """
+
+    def __init__(self) -> None:
+        self.stuck: StuckMethod | None = None
+        """The longest-running method, if it has run for at least `STUCK_AFTER_S`."""
+        self._since: dict[RunningMethod, float] = {}
+        self._log_after_s: dict[RunningMethod, float] = {}
+
+    def check(self, now: float) -> None:
+        """Take a sample at time `now`, in seconds.
+
+        A stuck method is logged when it is first detected and whenever its running time doubles.
+        """
+        threads = {call: thread for thread, call in running.copy().items()}
+        self._since = {call: self._since.get(call, now) for call in threads}
+        self._log_after_s = {call: self._log_after_s.get(call, STUCK_AFTER_S) for call in threads}
+        stuck = []
+        for call, since in self._since.items():
+            seconds = now - since
+            if seconds >= STUCK_AFTER_S:
+                stuck.append(StuckMethod(call.object, call.method, seconds))
+            if seconds >= self._log_after_s[call]:
+                self._log_after_s[call] = 2 * seconds
+                frames = reversed(frames_of(threads[call])[:_LOGGED_FRAMES])
+                lines = traceback.StackSummary.extract((each, each.f_lineno) for each in frames)
+                stack = "".join(lines.format())
+                text = "%s of %r has not returned for %.0f s. It is at:\n%s"
+                log.warning(text, call.method, call.object, seconds, stack.rstrip())
+        self.stuck = max(stuck, key=lambda method: method.seconds, default=None)
+
+    def run(self) -> None:
+        """Take samples forever."""
+        while True:
+            time.sleep(POLL_INTERVAL_S)
+            self.check(time.monotonic())
+
+
+@cache
+def watchdog() -> Watchdog:
+    """Return this process's watchdog, starting its thread on the first call."""
+    started = Watchdog()
+    threading.Thread(target=started.run, name="watchdog", daemon=True).start()
+    return started
 
 
 class StatusReporter:

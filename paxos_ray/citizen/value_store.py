@@ -3,7 +3,7 @@
 Values are kept in Ray's object store, or in files if the island is stored. The map that refers to
 them is part of the replicated state. An unreferenced value is deleted, but not while it is in use:
 a client sends a value before writing the reference, and a value can be replaced while a client is
-reading it. Packs are the exception: see `freed_packs`.
+reading it. Packs are the exception: see `value_service.FreedPacks`.
 
 A copy counts only once it has been verified against its digest. Verification produces a checksum
 for each piece, which is checked on every read. A corrupt copy counts as missing, so the coordinator

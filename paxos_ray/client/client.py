@@ -42,7 +42,7 @@ from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import Malformed, step_erased
 from paxos_ray.machines.level import FIRST, OLDEST_SERVED
 from paxos_ray.machines.operations import Operation, encode_close
-from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.base import declaration_of
 from paxos_ray.machines.standard.roles import Ends
 from paxos_ray.machines.values.limits import MAX_NAME_LENGTH
 from paxos_ray.retry import spawn
@@ -141,7 +141,7 @@ class Client(IslandClient):
         self.callers: dict[str, Caller] = {}
         """The callers that handle calls to durable actors, keyed by group name."""
         self.recipients: dict[str, object] = {}
-        """The classes that the client has sent messages to. See `handles.recipients`."""
+        """The classes that the client has sent messages to. See `handles.sending`."""
         self.level = FIRST
         """The island's feature level, as of the last response. See `feature_level.require`."""
         self.answered_at = float("-inf")

@@ -12,7 +12,7 @@ from paxos_ray.machines.operations import (
     unqualified,
     without_key,
 )
-from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.base import declaration_of
 from paxos_ray.machines.standard.roles import Action
 from paxos_ray.machines.values.limits import MAX_BYTES, within_name_limit
 from paxos_ray.machines.values.plain_pickle import dumps

@@ -18,7 +18,7 @@ from paxos_ray.client.flow_control import FlowControl
 from paxos_ray.client.response import Response
 from paxos_ray.machines.errors import IslandFull, TurnCancelled, island_full
 from paxos_ray.machines.operations import REGISTRY, Operation, kind_in_name, without_key
-from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.base import declaration_of
 from paxos_ray.machines.standard.roles import Action
 from paxos_ray.retry import Backoff
 from paxos_ray.system import real_time

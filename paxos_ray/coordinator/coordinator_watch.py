@@ -21,9 +21,8 @@ from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.coordinator.relaying.witnesses import Verdict
 from paxos_ray.retry import spawn
-from paxos_ray.transport.node_probes import raylet_address
 from paxos_ray.transport.peer import Peer
-from paxos_ray.transport.probes import PROCESS_TIMEOUT_S, process_answers
+from paxos_ray.transport.probes import PROCESS_TIMEOUT_S, process_answers, raylet_address
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.ray_internals import actor_record
 from paxos_ray.transport.rpc import translate_error

@@ -27,9 +27,8 @@ from paxos_ray.coordinator.membership.placement import Needs, Suitable, needs_se
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.retry import Deadline
 from paxos_ray.system.logs import log
-from paxos_ray.transport.node_probes import choose_responsive, raylet_address
 from paxos_ray.transport.peer import Peer
-from paxos_ray.transport.probes import measure_port
+from paxos_ray.transport.probes import choose_responsive, measure_port, raylet_address
 from paxos_ray.transport.ray_internals import actor_record
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.settings import (

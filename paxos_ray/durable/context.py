@@ -22,18 +22,22 @@ from paxos_ray.durable.calling.context_base import (
     without_data,
 )
 from paxos_ray.durable.data.cron import Cron, drifts
-from paxos_ray.durable.data.effects import Outgoing, TimerOrder
-from paxos_ray.durable.data.equal_schedules import EqualSchedules, StoredSchedules, has_one_pickle
+from paxos_ray.durable.data.effects import (
+    EqualSchedules,
+    Outgoing,
+    StoredSchedules,
+    TimerOrder,
+    has_one_pickle,
+)
 from paxos_ray.durable.data.invocation import DetachedInvocation, Invocation
 from paxos_ray.durable.data.protocol import ActorName, Awaited, Origin
 from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.host.turns.turn_kinds import TurnKind
+from paxos_ray.durable.host.turns.turn_results import TurnKind
 from paxos_ray.durable.workflows.replay.step_identity import digest_of
+from paxos_ray.handles.background import let_expire
 from paxos_ray.handles.grants import Grant
-from paxos_ray.handles.keep_alive import let_expire
-from paxos_ray.handles.recipients import GENERATOR_ADVICE
-from paxos_ray.handles.sending import Call, Message, too_many_messages
+from paxos_ray.handles.sending import GENERATOR_ADVICE, Call, Message, too_many_messages
 from paxos_ray.machines.actors.schema.cron_rows import scheduled_ms
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, CANCEL, SENT, SentRow

@@ -53,10 +53,9 @@ from paxos_ray.durable.calling.large_values import (
 )
 from paxos_ray.durable.calling.method_options import NO_OPTIONS, ActorOptions, GivenOptions
 from paxos_ray.durable.calling.pending_calls import Call
-from paxos_ray.durable.calling.port import lazy_hosts, note_use
+from paxos_ray.durable.calling.port import lazy_hosts, note_use, read_from_worker
 from paxos_ray.durable.calling.shares import Gate, Owner
 from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
-from paxos_ray.durable.calling.worker_reads import read_from_worker
 from paxos_ray.durable.data.protocol import MUST_EXIST, STOPPING, ActorName, Keyed
 from paxos_ray.durable.data.trace_headers import with_current_header, with_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
@@ -68,12 +67,10 @@ from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.method_object import MethodObject, MethodWithForms
 from paxos_ray.handles.methods import Callee
 from paxos_ray.handles.objects import ClassHandle, ObjectMethod
-from paxos_ray.handles.recipients import Recipient
-from paxos_ray.handles.sending import Message
-from paxos_ray.machines.actors.calls import ChangeMethod, Store, change_of
+from paxos_ray.handles.sending import Message, Recipient
+from paxos_ray.machines.actors.calls import ChangeMethod, Store, change_of, for_parent
 from paxos_ray.machines.actors.schema import step_rows
 from paxos_ray.machines.actors.schema.keys import decode_key
-from paxos_ray.machines.actors.starts import for_parent
 from paxos_ray.machines.classes.call_digest import large_call_digest
 from paxos_ray.machines.classes.running_method import (
     in_replicated_method,

@@ -45,8 +45,7 @@ from paxos_ray.wire.settings import SESSION_LEAST_MS, SESSION_MS, Limits, Settin
 from paxos_ray.wire.signing import Credentials, credentials_of
 
 if TYPE_CHECKING:
-    from paxos_ray.embedding.auto_restore import AutoRestore
-    from paxos_ray.embedding.restoring import Restore
+    from paxos_ray.embedding.restoring import AutoRestore, Restore
 
 _OWNER_TIMEOUT_S = DefaultLimit(5.0)
 
@@ -229,8 +228,7 @@ def embed(
                 "auto_restore restores from the island's own archive: pass archive, and omit "
                 "from_backup. To restore manually, omit auto_restore and pass hold=False"
             )
-        from paxos_ray.embedding.auto_restore import AutoRestore
-        from paxos_ray.embedding.restoring import Restore
+        from paxos_ray.embedding.restoring import AutoRestore, Restore
 
         latest = Restore(
             settings.archive,

@@ -7,7 +7,7 @@ now. The folder they name may be temporary or, if the island is a copy, may belo
 from typing import Any, override
 
 from paxos_ray.durable.actors import Actors
-from paxos_ray.durable.runtime.ray_parent import is_ray_connected
+from paxos_ray.durable.runtime.workers import is_ray_connected
 from paxos_ray.island.island import Island, attach_on_ray, embedded_islands
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.machines.user_code.applications import is_importing_stored_version, refuse_in_import

@@ -15,8 +15,8 @@ from importlib import import_module
 from typing import Any
 
 from paxos_ray.client import program_end, program_waits
-from paxos_ray.client.child_exit import program_threads
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.program_end import program_threads
 from paxos_ray.durable.runtime import program_stop
 from paxos_ray.embedding import shutdown, signals
 from paxos_ray.embedding.running import RunningIsland, live_islands

@@ -12,7 +12,7 @@ from weakref import WeakValueDictionary
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandClient, IslandId
 from paxos_ray.client.interfaces import Hosts, References
-from paxos_ray.durable.runtime.ray_parent import is_ray_connected
+from paxos_ray.durable.runtime.workers import is_ray_connected
 from paxos_ray.durable.source import before_import
 from paxos_ray.local.hosts import LocalHosts
 from paxos_ray.local.link import LocalLink

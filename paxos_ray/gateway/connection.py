@@ -9,8 +9,15 @@ from typing import Any, NamedTuple, override
 
 from paxos_ray.client.event_loop import set_outcome
 from paxos_ray.client.interfaces import CallFailed
-from paxos_ray.embedding.command_calls import ATTACH, CALL, GROUP_STAGE, Request
-from paxos_ray.embedding.gateway_calls import STAGE, WRITE_STAGED, lane_of
+from paxos_ray.embedding.command_calls import (
+    ATTACH,
+    CALL,
+    GROUP_STAGE,
+    STAGE,
+    WRITE_STAGED,
+    Request,
+    lane_of,
+)
 from paxos_ray.gateway.upstream import Channel, Upstream
 from paxos_ray.lines.frames import NOTHING
 from paxos_ray.lines.gateway_protocol import (

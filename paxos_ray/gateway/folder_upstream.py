@@ -16,9 +16,9 @@ from paxos_ray.embedding.command_calls import (
     CALL,
     GROUP_STAGE,
     ClientWelcome,
+    GatewayWelcome,
     Request,
 )
-from paxos_ray.embedding.gateway_calls import GatewayWelcome
 from paxos_ray.embedding.owner_finder import OwnerFinder, introduce
 from paxos_ray.embedding.owner_record import PROTOCOL
 from paxos_ray.embedding.owner_socket import Address

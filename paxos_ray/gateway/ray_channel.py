@@ -19,8 +19,7 @@ from paxos_ray.client.interfaces import (
 )
 from paxos_ray.client.leader_calls import TRANSFER_S
 from paxos_ray.core.patience import STRETCH_BYTES
-from paxos_ray.embedding.command_calls import Request
-from paxos_ray.embedding.gateway_calls import GatewayWelcome
+from paxos_ray.embedding.command_calls import GatewayWelcome, Request
 from paxos_ray.gateway.upstream import Channel
 from paxos_ray.local.server import Done, outcome_of
 from paxos_ray.machines.classes.deployed_class import PYTHON

@@ -3,8 +3,7 @@
 import asyncio
 from abc import ABC, abstractmethod
 
-from paxos_ray.embedding.command_calls import Request, Stage
-from paxos_ray.embedding.gateway_calls import GatewayWelcome
+from paxos_ray.embedding.command_calls import GatewayWelcome, Request, Stage
 from paxos_ray.lines.line import Done as LineDone
 from paxos_ray.local.server import Done
 from paxos_ray.system.logs import log

@@ -11,10 +11,9 @@ from paxos_ray.client.steps import lent_variables
 from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH
-from paxos_ray.handles.background import await_answer, call_until_answered, in_background
+from paxos_ray.handles.background import KeptLease, await_answer, call_until_answered, in_background
 from paxos_ray.handles.contexts import HandleContext
 from paxos_ray.handles.grants import Grant, GrantId, Lease
-from paxos_ray.handles.keep_alive import KeptLease
 from paxos_ray.handles.loss_watch import OnLost, check_callback, known_lease, watch_grant
 from paxos_ray.handles.standard import StandardCall, StandardObject
 from paxos_ray.handles.step_grants import note_grant, note_wait

@@ -20,8 +20,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.session import ClientSession
 from paxos_ray.machines.errors import NotHeld
 from paxos_ray.machines.operations import Operation, qualified, without_key
-from paxos_ray.machines.standard.base import imported_kinds
-from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.base import declaration_of, imported_kinds
 from paxos_ray.machines.standard.roles import Action
 from paxos_ray.system import real_time
 from paxos_ray.system.logs import log

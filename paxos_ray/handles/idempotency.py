@@ -17,7 +17,7 @@ from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.errors import InvalidArguments, format_error
 from paxos_ray.machines.level import FIRST, OLDEST_SERVED, Feature
 from paxos_ray.machines.operations import MAX_KEY_LENGTH, MAX_TTL_MS, Operation, with_key
-from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.base import declaration_of
 from paxos_ray.machines.standard.roles import Action
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
 from paxos_ray.wire.errors import InvalidArgument

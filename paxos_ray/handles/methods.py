@@ -23,9 +23,15 @@ from paxos_ray.client.interfaces import ArgumentFailed, References
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.read_batches import Consistency, check_consistency
-from paxos_ray.client.repeats import is_repeating, repeats, warn_of_repeat
 from paxos_ray.client.response import Response
-from paxos_ray.client.steps import lenders, lent_variables, task_origin
+from paxos_ray.client.steps import (
+    is_repeating,
+    lenders,
+    lent_variables,
+    repeats,
+    task_origin,
+    warn_of_repeat,
+)
 from paxos_ray.handles.call_options import CallOptions, with_keywords
 from paxos_ray.handles.grants import GrantCall, affects_grant
 from paxos_ray.handles.idempotency import (
@@ -43,7 +49,7 @@ from paxos_ray.machines.actors.schema.turn_keys import DELETES, IS_OVERWRITE
 from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.operations import REGISTRY, Operation, unqualified
-from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.base import declaration_of
 from paxos_ray.machines.user_code.digests.structural_digest import result_size
 from paxos_ray.machines.values.checks import Duration, milliseconds, seconds
 from paxos_ray.machines.values.limits import MAX_NAME_LENGTH

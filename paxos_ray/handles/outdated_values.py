@@ -17,7 +17,7 @@ from paxos_ray.client.read_batches import Consistency
 from paxos_ray.client.response import Response
 from paxos_ray.handles.typed import CheckedResponse, UnreadableValue, after
 from paxos_ray.machines.operations import Operation
-from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.base import declaration_of
 from paxos_ray.machines.standard.method_spec import MethodSpec
 from paxos_ray.machines.values.digest import same
 from paxos_ray.retry import Deadline

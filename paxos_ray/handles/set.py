@@ -6,7 +6,7 @@ from typing import Any
 
 from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject, scan_pages
-from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES
+from paxos_ray.machines.standard.base import PAGE_BYTES, PAGE_ENTRIES
 from paxos_ray.machines.standard.set import Set as Machine
 from paxos_ray.machines.values.checks import Duration
 

@@ -15,7 +15,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step
 from paxos_ray.handles.typed import DecodedResponse
 from paxos_ray.machines.operations import Operation, without_key
-from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.base import declaration_of
 from paxos_ray.machines.standard.roles import Action, Ends
 from paxos_ray.system.fork_safety import module_lock
 

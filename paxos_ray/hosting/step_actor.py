@@ -29,7 +29,7 @@ from paxos_ray.system.files import keep_sockets_from_forks
 from paxos_ray.system.process_changes import Hold
 from paxos_ray.transport import ray_shutdown, tasks
 from paxos_ray.transport.killed_actors import await_exit
-from paxos_ray.transport.node_probes import is_node_silent
+from paxos_ray.transport.probes import is_node_silent
 from paxos_ray.transport.ray_calls import call_ray, find_named, names
 from paxos_ray.transport.ray_internals import (
     ActorRecord,

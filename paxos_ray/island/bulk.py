@@ -35,7 +35,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 )
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter, stage_of
 from paxos_ray.machines.errors import UnknownMethod, UnknownRun, WrongRunState
-from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
+from paxos_ray.machines.standard.base import PAGE_ENTRIES
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline
 from paxos_ray.wire.errors import InvalidArgument, TimedOut

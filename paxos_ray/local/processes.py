@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray.client.client import Client
-from paxos_ray.durable.runtime.ray_parent import outlasting_ray
 from paxos_ray.durable.runtime.step_processes import StepJob, StepProcess
+from paxos_ray.durable.runtime.workers import outlasting_ray
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.system.process_changes import Hold
 from paxos_ray.wire.errors import IslandShutDown

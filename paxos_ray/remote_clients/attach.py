@@ -3,7 +3,7 @@
 from typing import cast
 
 from paxos_ray.client.live_iterator import seconds_of
-from paxos_ray.durable.runtime.ray_parent import is_ray_connected
+from paxos_ray.durable.runtime.workers import is_ray_connected
 from paxos_ray.island.island import Island, attach_on_ray, embedded_islands
 from paxos_ray.local.stand_ins import stand_in_for
 from paxos_ray.machines.values.checks import Duration, native

@@ -17,9 +17,15 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import delaying_forks, in_thread, shared_loop
 from paxos_ray.client.home import IslandId
 from paxos_ray.client.interfaces import CallFailed, RemoteCall, ValueStores
-from paxos_ray.durable.runtime.ray_parent import is_ray_connected
-from paxos_ray.embedding.command_calls import ATTACH, CALL, ClientWelcome, Request
-from paxos_ray.embedding.gateway_calls import GatewayWelcome, lane_of
+from paxos_ray.durable.runtime.workers import is_ray_connected
+from paxos_ray.embedding.command_calls import (
+    ATTACH,
+    CALL,
+    ClientWelcome,
+    GatewayWelcome,
+    Request,
+    lane_of,
+)
 from paxos_ray.embedding.owner_finder import introduce
 from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.lines.gateway_line import CONNECT_TIMEOUT_S, GatewayLine, connect_to_gateway
@@ -40,8 +46,8 @@ from paxos_ray.remote_clients.attached_proxy import (
     log,
     outage_timeouts_s,
 )
-from paxos_ray.remote_clients.gateway_client import GatewayClient
 from paxos_ray.remote_clients.island_proxy import IslandProxy, on_response
+from paxos_ray.remote_clients.remote_client import GatewayClient
 from paxos_ray.retry import Backoff, Deadline, spawn
 from paxos_ray.wire import calls
 from paxos_ray.wire.addresses import Endpoint, parse_gateway

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.deployment import functions_of
 from paxos_ray.durable.island_actors import IslandActors
-from paxos_ray.durable.runtime.ray_parent import is_ray_connected
+from paxos_ray.durable.runtime.workers import is_ray_connected
 from paxos_ray.island.island import embedded_islands
 from paxos_ray.local.stand_ins import stand_in_for
 from paxos_ray.machines.classes.decorators import is_query, is_workflow

@@ -10,7 +10,7 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any, Literal, cast, override
 
-from paxos_ray.client import child_exit, program_end
+from paxos_ray.client import program_end
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandClient, IslandId, gateway_checks, home, home_client
 from paxos_ray.embedding.unfit_processes import reject_gevent
@@ -119,7 +119,7 @@ class RoutingClient(IslandClient):
         reject_gevent("attach")  # gunicorn patches its workers after --preload
         with _lock:
             if not _proxies:
-                child_exit.prepare()
+                program_end.prepare_child_exit()
             proxy = _proxies.get(self.target)
             if proxy is None or not proxy.running:
                 proxy = _proxies[self.target] = Context().run(_new_proxy, self.target)
@@ -184,8 +184,8 @@ def _leave_to_parent() -> None:
         proxy.orphan()
 
 
-child_exit.flush_hooks.append(_flush_all)
-child_exit.end_hooks.append(_end_sessions)
+program_end.flush_hooks.append(_flush_all)
+program_end.end_hooks.append(_end_sessions)
 program_end.hooks.append(_flush_all)
 atexit.register(_end_sessions)  # runs after the next one, so daemon threads do not notice
 atexit.register(program_end.begin)  # runs before the event loop's exit handler

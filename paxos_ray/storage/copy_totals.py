@@ -18,7 +18,7 @@ from paxos_ray.machines.values.plain_pickle import dumps, loads
 from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.state_copy import CopyPart
 from paxos_ray.storage.state_file import SqliteStateFile
-from paxos_ray.storage.state_rows import ROWS_PER_STATEMENT
+from paxos_ray.storage.state_transaction import ROWS_PER_STATEMENT
 from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import StorageError
 

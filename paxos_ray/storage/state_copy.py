@@ -11,10 +11,16 @@ from collections.abc import Callable, Iterator
 from typing import IO, Final, NamedTuple
 
 from paxos_ray.machines.values.plain_pickle import dumps, loads
-from paxos_ray.storage import state_rows
+from paxos_ray.storage import state_transaction
 from paxos_ray.storage.database import rows_of, used_bytes_in
 from paxos_ray.storage.state_file import SqliteStateFile
-from paxos_ray.storage.state_rows import ID_BYTES, Numbers, checked_numbers_in, new_id, numbers_in
+from paxos_ray.storage.state_transaction import (
+    ID_BYTES,
+    Numbers,
+    checked_numbers_in,
+    new_id,
+    numbers_in,
+)
 from paxos_ray.wire.errors import StorageError
 
 PART_BYTES: Final = 4 << 20
@@ -132,7 +138,7 @@ def read_part(file: SqliteStateFile, position: CopyPosition, sender: str = "") -
             found = file.rows_after(db, after)
             last = found.last_number if found.may_have_more else numbers.last
             query = "SELECT * FROM mark WHERE number > ? AND number <= ? ORDER BY number LIMIT ?"
-            most = state_rows.ROWS_PER_STATEMENT
+            most = state_transaction.ROWS_PER_STATEMENT
             removals = rows_of(db, query, (max(after, position.began), last, most))
             if len(removals) == most:
                 last, _, _ = removals[-1]

@@ -15,8 +15,8 @@ from paxos_ray.retry import spawn
 from paxos_ray.transport.citizens import HostPeer
 from paxos_ray.transport.detours import DetouringPeer, Helpers
 from paxos_ray.transport.environments import RayEnvironments
+from paxos_ray.transport.failover import Query
 from paxos_ray.transport.line_rpc import Done
-from paxos_ray.transport.queries import Query
 from paxos_ray.transport.ray_calls import call_ray, named
 from paxos_ray.transport.starter import Connect
 from paxos_ray.transport.tasks import RayTasks

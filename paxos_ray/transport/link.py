@@ -27,7 +27,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.transport import object_refs
 from paxos_ray.transport.citizens import CitizenPeer, CitizenPeers, RelayedCitizen
 from paxos_ray.transport.detours import Helpers
-from paxos_ray.transport.failover import Failover
+from paxos_ray.transport.failover import Failover, Query, answer_of_deputy
 from paxos_ray.transport.hosts import RayHosts
 from paxos_ray.transport.large_values import RayValueStores
 from paxos_ray.transport.line_rpc import ASK_CITIZEN
@@ -40,7 +40,6 @@ from paxos_ray.transport.lookup import (
     successor,
 )
 from paxos_ray.transport.peer import Peer
-from paxos_ray.transport.queries import Query, answer_of_deputy
 from paxos_ray.transport.ray_calls import RayConnection, call_ray, named, names
 from paxos_ray.transport.ray_internals import NO_ACTOR, is_serializing_value
 from paxos_ray.transport.relay_lines import RelayLines

@@ -6,7 +6,7 @@ import time
 from functools import partial
 from typing import Any, cast
 
-from paxos_ray.client import child_exit
+from paxos_ray.client import program_end
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandId
 from paxos_ray.machines.classes.running_method import refuse_nested_call
@@ -122,7 +122,7 @@ def _connected(island: str, credentials: Credentials) -> Client:
 
 
 def _new_client(link: RayLink) -> Client:
-    child_exit.prepare()
+    program_end.prepare_child_exit()
     return Client(link, refuse_older=partial(refuse_older_island, link))
 
 
@@ -176,6 +176,6 @@ def _leave_to_parent() -> None:
             each.orphan(error)
 
 
-child_exit.end_hooks.append(ray_shutdown.leave)
+program_end.end_hooks.append(ray_shutdown.leave)
 ray_shutdown.hooks.append(_end_sessions)
 on_fork(ForkStep.CLIENTS, in_child=_leave_to_parent)

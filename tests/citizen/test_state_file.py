@@ -226,7 +226,7 @@ def rows_in(own: state_file.OwnStateFile, table: str) -> int:
 def test_garbage_does_not_pile_up_while_one_checkpoint_follows_another(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, garbage: str
 ) -> None:
-    monkeypatch.setattr("paxos_ray.storage.state_rows.ROWS_PER_STATEMENT", 10)
+    monkeypatch.setattr("paxos_ray.storage.state_transaction.ROWS_PER_STATEMENT", 10)
     monkeypatch.setattr(state_garbage, "KEEP_MARKS_S", 0.0)
     own = state_file.OwnStateFile(tmp_path / "a.citizen", sync=False, cache_bytes=0)
     tables = own.new_tables()
@@ -243,7 +243,7 @@ def test_garbage_does_not_pile_up_while_one_checkpoint_follows_another(
 def test_rows_that_slow_reads_down_are_purged_first_and_without_delay(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos_ray.storage.state_rows.ROWS_PER_STATEMENT", 10)
+    monkeypatch.setattr("paxos_ray.storage.state_transaction.ROWS_PER_STATEMENT", 10)
     own = state_file.OwnStateFile(tmp_path / "a.citizen", sync=False, cache_bytes=0)
     tables = own.new_tables()
     for number in range(1_000):

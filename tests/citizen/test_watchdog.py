@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos_ray.citizen.watchdog import STUCK_AFTER_S, Watchdog
+from paxos_ray.citizen.status import STUCK_AFTER_S, Watchdog
 from paxos_ray.machines.classes.running_method import RunningMethod
 
 

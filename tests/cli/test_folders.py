@@ -21,7 +21,7 @@ from paxos_ray.embedding.ownership import current_owner
 from paxos_ray.lines import local
 from paxos_ray.lines.handshake import Handshake
 from paxos_ray.machines.level import OLDEST_SERVED
-from paxos_ray.remote_clients import command_proxy
+from paxos_ray.remote_clients import stored_folder
 from paxos_ray.remote_clients.stored_folder import StoredFolder
 from tests.released.installed import SERVED
 from tests.support.soon import SOON_S, until
@@ -63,7 +63,7 @@ class Bell:
 def embed(tmp_path, monkeypatch):
     """Embeds "shop" in the folder `state` of the working directory."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(command_proxy, "_RELOAD_S", 0.0)
+    monkeypatch.setattr(stored_folder, "_RELOAD_S", 0.0)
     monkeypatch.setattr(command_server, "_RETURN_TIMEOUT_S", SOON_S)
     made = []
 
@@ -300,7 +300,7 @@ def test_an_island_with_a_secret_needs_it(embed, run, monkeypatch, is_running):
 
 def test_a_command_using_another_protocol_is_rejected(embed, run, monkeypatch):
     embed()
-    monkeypatch.setattr(command_proxy, "PROTOCOL", 2)
+    monkeypatch.setattr(stored_folder, "PROTOCOL", 2)
     result = run("objects shop")
     assert (result.code, "restart the program" in result.err) == (Exit.REFUSED, True)
 
@@ -396,7 +396,7 @@ def test_a_dead_command_keeps_no_lock(embed, monkeypatch, changes_hands):
         island.lock("till").acquire()
         proxy, _ = opened._attached["shop"]
         if changes_hands:
-            monkeypatch.setattr(command_proxy, "_RELOAD_S", SOON_S)
+            monkeypatch.setattr(stored_folder, "_RELOAD_S", SOON_S)
             owner.shutdown()
         proxy.fail(paxos_ray.IslandShutDown("killed"))
         embed(session_ms=3_600_000).lock("till").acquire(timeout_s=SOON_S)

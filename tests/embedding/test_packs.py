@@ -6,7 +6,7 @@ import threading
 import pytest
 
 import paxos_ray
-from paxos_ray.citizen.freed_packs import FreedPacks
+from paxos_ray.citizen.value_service import FreedPacks
 from paxos_ray.core.log import NOTHING
 from paxos_ray.durable.host.turns import packing
 from paxos_ray.durable.runtime import item_packer

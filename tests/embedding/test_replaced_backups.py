@@ -9,7 +9,7 @@ import pytest
 
 from paxos_ray import StorageError, ValuesMissing, verify
 from paxos_ray.island.backups import large_values, writing
-from paxos_ray.storage.backups import folder_lock
+from paxos_ray.storage.backups import replacement
 from paxos_ray.storage.locations import delete, names_in, read_bytes, write_bytes
 from tests.durable.customers import Customer, marker, places_in
 from tests.support.backup_files import new_key
@@ -85,7 +85,7 @@ def test_a_failed_backup_keeps_the_previous_values(island, url, monkeypatch):
 
 
 def test_a_killed_backups_files_are_deleted(island, url, monkeypatch):
-    monkeypatch.setattr(folder_lock, "EXPIRY_S", 0.0)
+    monkeypatch.setattr(replacement, "EXPIRY_S", 0.0)
     draft = f".paxos-ray-1-{'0' * 32}" if "://" in url else f".{'0' * 40}.123"
     for name in (f"{'0' * 32}.lock", f"{'0' * 12}-{'0' * 40}", draft, "README"):
         write_bytes(f"{url}.values/{name}", b"")
@@ -98,7 +98,7 @@ def test_a_killed_backups_files_are_deleted(island, url, monkeypatch):
 def test_overlapping_backups_take_turns(island, url, monkeypatch, encrypt_to):
     back_up = partial(island.backup, url, encrypt_to=encrypt_to)
     is_waiting_or_done = threading.Event()
-    monkeypatch.setattr(folder_lock, "time", time_with(sleep=lambda _: is_waiting_or_done.set()))
+    monkeypatch.setattr(replacement, "time", time_with(sleep=lambda _: is_waiting_or_done.set()))
     later = []
 
     def overtake():
@@ -127,7 +127,7 @@ def test_a_backup_that_lost_its_lock_keeps_the_other_backup(island, url, monkeyp
 
 @only_remote
 def test_a_store_that_forbids_deletes_gets_a_warning(island, url, monkeypatch, caplog):
-    monkeypatch.setattr(folder_lock, "time", time_with(sleep=forbid))
+    monkeypatch.setattr(replacement, "time", time_with(sleep=forbid))
     for method in ("rm", "rm_file"):
         monkeypatch.setattr(f"{MEMORY}.{method}", forbid)
     for _ in range(2):

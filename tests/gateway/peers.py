@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.embedding.gateway_calls import GatewayWelcome
+from paxos_ray.embedding.command_calls import GatewayWelcome
 from paxos_ray.gateway.running import Gateway
 from paxos_ray.gateway.upstream import Channel, Upstream
 from paxos_ray.lines import frames

@@ -15,7 +15,7 @@ from paxos_ray.client.home import IslandId, OwnIslands
 from paxos_ray.island import ray_cluster
 from paxos_ray.lines import gateway_line
 from paxos_ray.lines.gateway_protocol import MARK, RECEPTION, Verdict
-from paxos_ray.remote_clients import gateway_client, gateway_proxy
+from paxos_ray.remote_clients import gateway_proxy, remote_client
 from paxos_ray.wire.addresses import parse_gateway
 from paxos_ray.wire.signing import credentials_of
 from tests.gateway.peers import CREDENTIALS, Peer, local_gateway
@@ -385,7 +385,7 @@ def test_a_client_neither_deploys_nor_operates(served):
 
 
 def test_a_call_that_is_too_large_does_not_block_the_session(served, monkeypatch):
-    monkeypatch.setattr(gateway_client, "_MAX_OPERATION_BYTES", 10_000)
+    monkeypatch.setattr(remote_client, "_MAX_OPERATION_BYTES", 10_000)
     notes = served.attach().map("notes")
     with pytest.raises(paxos_ray.TooLarge, match="a gateway takes 10,000"):
         notes.put("a", bytes(20_000))

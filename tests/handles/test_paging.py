@@ -3,7 +3,7 @@
 import pytest
 
 from paxos_ray import InvalidArguments, testing
-from paxos_ray.machines.standard.page_limit import PAGE_BYTES
+from paxos_ray.machines.standard.base import PAGE_BYTES
 
 VALUES = [bytes([n]) * size for n, size in enumerate([10, 9_000, 9_000, 50_000, 10, 10])]
 LARGE = [bytes([n]) * (PAGE_BYTES // 3) for n in range(5)]

@@ -25,10 +25,10 @@ def watch_donor(island):
     def watch(actor):
         import threading
 
-        from paxos_ray.storage import page_source, state_copy, state_rows
+        from paxos_ray.storage import page_source, state_copy, state_transaction
 
         page_source.PAGES_PER_PART, state_copy.PART_BYTES = 4, 1
-        state_rows.ROWS_PER_STATEMENT = 4
+        state_transaction.ROWS_PER_STATEMENT = 4
         file = actor.citizen.state.state_file
         actor.parts = []
 

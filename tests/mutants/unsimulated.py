@@ -13,9 +13,9 @@ import pytest
 from paxos_ray.coordinator.coordinator_watch import CoordinatorWatch
 from paxos_ray.coordinator.relaying.broken_links import BrokenLinks
 from paxos_ray.durable.context import ActorContext
-from paxos_ray.durable.runtime.steps import open_callees
+from paxos_ray.durable.runtime.steps import callee_waits
+from paxos_ray.durable.workflow_contexts.call_targets import NumberedCall
 from paxos_ray.durable.workflow_contexts.step_calls import StepCalls
-from paxos_ray.durable.workflow_contexts.step_numbers import NumberedCall
 from paxos_ray.durable.workflows.attempts.undo_steps import UndoSteps
 from paxos_ray.durable.workflows.client.going_back import RewindPlan
 from paxos_ray.handles.grants import GrantCall
@@ -146,7 +146,7 @@ BUGS = {
         UndoSteps, "forget", "self.watched.drop(callees.copy())", "pass", f"{_RERUNS}[undos]"
     ),
     "undo_grace_starts_before_its_step": Bug(
-        open_callees,
+        callee_waits,
         "signal_wait_of",
         "max(record.changed_ms, step.called_ms)",
         "record.changed_ms",

@@ -13,8 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from paxos_ray.embedding.command_calls import ATTACH
-from paxos_ray.embedding.gateway_calls import GatewayWelcome
+from paxos_ray.embedding.command_calls import ATTACH, GatewayWelcome
 from paxos_ray.embedding.owner_finder import introduce
 from paxos_ray.lines import handshake
 from paxos_ray.lines.frames import ANSWER, FrameReader

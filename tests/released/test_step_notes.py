@@ -9,11 +9,11 @@ from paxos_ray.durable.workflow_contexts.call_targets import (
     CallId,
     CallTarget,
     DeletedTargets,
+    NumberedCall,
     Write,
 )
 from paxos_ray.durable.workflow_contexts.key_limit import KeyLimit
 from paxos_ray.durable.workflow_contexts.refused_calls import RefusedCalls
-from paxos_ray.durable.workflow_contexts.step_numbers import NumberedCall
 from paxos_ray.durable.workflow_contexts.step_records import StepRecords
 from paxos_ray.durable.workflow_contexts.undone_calls import UndoneCalls
 from paxos_ray.machines.standard import roles

@@ -7,9 +7,8 @@ import pytest
 from paxos_ray.core import Entry, Position
 from paxos_ray.machines.context import MISSED, Event
 from paxos_ray.machines.replica.replica import Applied, Replica
-from paxos_ray.serving.applied_log import AppliedLog
+from paxos_ray.serving.applied_log import AppliedLog, copy_history, restore_history
 from paxos_ray.serving.event_feed import EventFeed
-from paxos_ray.serving.history import copy_history, restore_history
 from paxos_ray.serving.log_tail import LogTail
 
 LAST = 1_200

@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from paxos_ray.storage.backups import folder_lock
-from paxos_ray.storage.backups.folder_lock import FolderLock
+from paxos_ray.storage.backups import replacement
+from paxos_ray.storage.backups.replacement import FolderLock
 from paxos_ray.storage.locations import names_in
 from tests.support.clocks import time_with
 from tests.support.soon import until
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_only_one_contender_holds_the_lock(tmp_path, monkeypatch):
-    monkeypatch.setattr(folder_lock, "_POLL_INTERVAL_S", 0.1)
+    monkeypatch.setattr(replacement, "_POLL_INTERVAL_S", 0.1)
     holders = []
 
     def hold(_):
@@ -46,9 +46,9 @@ def test_a_lock_with_heartbeats_does_not_expire(tmp_path, monkeypatch):
         if len(polls) == 3:
             holder.release()
 
-    clock = time_with(sleep=sleep, monotonic=lambda: len(polls) * 2 * folder_lock.EXPIRY_S)
-    monkeypatch.setattr(folder_lock, "time", clock)
-    monkeypatch.setattr(folder_lock, "_HEARTBEAT_INTERVAL_S", 0.01)
+    clock = time_with(sleep=sleep, monotonic=lambda: len(polls) * 2 * replacement.EXPIRY_S)
+    monkeypatch.setattr(replacement, "time", clock)
+    monkeypatch.setattr(replacement, "_HEARTBEAT_INTERVAL_S", 0.01)
     holder = FolderLock(f"{tmp_path}/")
     waiter = FolderLock(f"{tmp_path}/")
     holder.acquire(print)

@@ -16,7 +16,7 @@ from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.stored.file import UnreadableState
 from paxos_ray.machines.stored.tables import Outdated, StoredTables
 from paxos_ray.machines.values.digest import hash_entry, run_steps
-from paxos_ray.storage import copy_totals, state_copy, state_file, state_rows, state_transaction
+from paxos_ray.storage import copy_totals, state_copy, state_file, state_transaction
 from paxos_ray.storage.copy_totals import RowSums, StreamedPartsChecker, WrongTotals
 from paxos_ray.storage.database import connect
 from paxos_ray.storage.state_copy import is_up_to_date, position_of, read_part, write_part
@@ -221,7 +221,7 @@ class Trial:
 
 @pytest.fixture
 def small_steps(monkeypatch):
-    monkeypatch.setattr(state_rows, "ROWS_PER_STATEMENT", 5)
+    monkeypatch.setattr(state_transaction, "ROWS_PER_STATEMENT", 5)
     monkeypatch.setattr(state_file, "READ_BYTES", 200)
     monkeypatch.setattr(state_transaction, "FIRST_COMMIT_BYTES", 100)
     monkeypatch.setattr(state_file, "_PURGES_PER_TRANSACTION", 1)

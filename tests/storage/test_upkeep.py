@@ -14,13 +14,7 @@ import pytest
 from paxos_ray.machines.stored import file_rows
 from paxos_ray.machines.stored.file_rows import key_to_bytes
 from paxos_ray.machines.stored.tables import StoredTables
-from paxos_ray.storage import (
-    copy_totals,
-    database,
-    state_copy,
-    state_rows,
-    state_transaction,
-)
+from paxos_ray.storage import copy_totals, database, state_copy, state_transaction
 from paxos_ray.storage.copy_totals import RowSums, StreamedPartsChecker, WrongTotals
 from paxos_ray.storage.file import CitizenFile
 from paxos_ray.storage.page_copy import is_fit_for_pages
@@ -41,14 +35,14 @@ from paxos_ray.storage.state_file import (
     is_lack_of_space,
     may_be_damage,
 )
-from paxos_ray.storage.state_rows import new_id
+from paxos_ray.storage.state_transaction import new_id
 from paxos_ray.wire.errors import StorageError
 from tests.support.files import open_files
 
 
 @pytest.fixture
 def file(tmp_path, monkeypatch):
-    monkeypatch.setattr(state_rows, "ROWS_PER_STATEMENT", 2)
+    monkeypatch.setattr(state_transaction, "ROWS_PER_STATEMENT", 2)
     with closing(SqliteStateFile(tmp_path / "state", create=True, sync=False)) as file:
         yield file
 
@@ -121,7 +115,7 @@ def test_a_scan_resumes_after_each_restart(file, tables, monkeypatch, has_moved_
         return goes_on
 
     monkeypatch.setattr(file_rows, "PAGE", 10)
-    monkeypatch.setattr(state_rows, "ROWS_PER_STATEMENT", 20)
+    monkeypatch.setattr(state_transaction, "ROWS_PER_STATEMENT", 20)
     assert all(step_after_restart() for _ in range(3 + 2 + 1))
     assert DamageScan(file, tables.load()).ended_at is None
     if has_moved_on:  # the sums so far are those of another checkpoint

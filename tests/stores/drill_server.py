@@ -23,7 +23,7 @@ TIMEOUT_S = 150  # for a busy machine
 
 PRELOADED = [
     "paxos_ray.citizen.archive_duty",
-    "paxos_ray.embedding.auto_restore",
+    "paxos_ray.embedding.restoring",
     "paxos_ray.embedding.embed",
     "paxos_ray.embedding.restoring",
     "pyrage",

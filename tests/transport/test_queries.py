@@ -6,8 +6,8 @@ from unittest.mock import Mock
 import pytest
 
 from paxos_ray.client.interfaces import NoAnswer, ProcessEnded, ProcessLost
-from paxos_ray.transport import node_probes
-from paxos_ray.transport.queries import Query
+from paxos_ray.transport import probes
+from paxos_ray.transport.failover import Query
 from paxos_ray.wire import calls
 from paxos_ray.wire.requests import REQUEST, AskDeputy, ReadSamples
 from tests.support.soon import SOON_S
@@ -73,5 +73,5 @@ def test_the_best_node_that_responds_is_chosen(silent, chosen, monkeypatch):
     def best(without):
         return next((node for node in "abc" if node not in without), None)
 
-    monkeypatch.setattr(node_probes, "is_node_silent", is_node_silent)
-    assert asyncio.run(node_probes.choose_responsive(best)) == chosen
+    monkeypatch.setattr(probes, "is_node_silent", is_node_silent)
+    assert asyncio.run(probes.choose_responsive(best)) == chosen

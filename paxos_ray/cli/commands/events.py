@@ -10,8 +10,7 @@ import typer
 import paxos_ray
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, Timeout, json_lines
-from paxos_ray.cli.output.events import show_event
-from paxos_ray.cli.output.render import fields_json, print_row, say, to_json
+from paxos_ray.cli.output.render import fields_json, print_row, say, show_event, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:

@@ -13,8 +13,7 @@ from rich.table import Table
 
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.options import Address, IslandName, number
-from paxos_ray.cli.output.events import STYLES
-from paxos_ray.cli.output.render import cell, out
+from paxos_ray.cli.output.render import STYLES, cell, out
 from paxos_ray.cli.output.status_table import COLUMNS, cells_of, notes
 from paxos_ray.cli.signals import until_pipe_closes
 

@@ -10,6 +10,7 @@ import re
 import sys
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, redirect_stdout
+from datetime import datetime
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, TextIO
 
@@ -30,13 +31,22 @@ from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.machines.values.reprs import CONTROLS_ABOVE_SPACE, escaped
 
 if TYPE_CHECKING:
-    from paxos_ray import Government
+    from paxos_ray import Government, IslandEvent
 
 _UNLIMITED_WIDTH = 1 << 30  # columns
 _CONTROL_IN_JSON = re.compile(f"[{CONTROLS_ABOVE_SPACE}]")  # JSON escapes the others itself
 
 
 _output: TextIO | None = None  # the original stdout, while stdout is redirected
+
+STYLES = {
+    "warning": "yellow",
+    "error": "red",
+    "healthy": "green",
+    "degraded": "yellow",
+    "down": "red",
+}
+"""The color for each event severity and health state."""
 
 
 def results() -> TextIO:
@@ -235,3 +245,9 @@ def write_file(path: Path, text: str) -> None:
         path.write_text(text, "utf-8")
     except OSError as error:
         raise CommandError(f"{path} could not be written: {error.strerror}", Exit.BROKEN) from None
+
+
+def show_event(event: IslandEvent) -> None:
+    """Print an event's local time and text on one line."""
+    when = datetime.fromtimestamp(event.time).astimezone().strftime("%Y-%m-%d %H:%M:%S.%f")[:-3]
+    print_prose(f"{when}  {event.text}", STYLES.get(event.severity, ""))

@@ -8,14 +8,15 @@ from typing import TYPE_CHECKING, Any
 from paxos_ray import redact_url
 from paxos_ray.cli.commands.actor_lookup import key_json
 from paxos_ray.cli.output.advice import quoted_command
-from paxos_ray.cli.output.events import STYLES, show_event
 from paxos_ray.cli.output.render import (
+    STYLES,
     beginning,
     cell,
     fields_json,
     government_json,
     print_prose,
     print_table,
+    show_event,
     table,
 )
 from paxos_ray.cli.ui.texts import limit_remarks, limit_texts, retention_texts

@@ -13,10 +13,10 @@ from paxos_ray.cli.commands.run_output import (
     TOTALS_COLUMNS,
     duration,
     remark,
+    totals_by_name,
     totals_row,
     version_text,
 )
-from paxos_ray.cli.commands.step_summary import totals_by_name
 from paxos_ray.cli.ui import texts, timeline
 from paxos_ray.cli.ui.objects import Request
 from paxos_ray.cli.ui.sheets import (

@@ -14,15 +14,16 @@ from typing import Any, NamedTuple
 import paxos_ray
 from paxos_ray.cli.commands.run_output import (
     PROBLEM_EVENTS,
+    WAITING_PHASES,
     duration,
     event_name,
     event_value,
     in_order,
+    is_problem,
     moment,
     phase_text,
     process_text,
 )
-from paxos_ray.cli.commands.step_summary import WAITING_PHASES, is_problem
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.sheets import PAGE_ROWS, TRACEBACK_LENGTH, Choice
 from paxos_ray.machines.values.reprs import last_exception

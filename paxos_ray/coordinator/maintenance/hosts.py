@@ -21,8 +21,7 @@ from paxos_ray.coordinator.maintenance.host_environments import (
     CannotStart,
     HostEnvironments,
 )
-from paxos_ray.coordinator.maintenance.host_events import HostEvents
-from paxos_ray.coordinator.maintenance.host_losses import SILENT, HostExits, HostProbes
+from paxos_ray.coordinator.maintenance.host_losses import SILENT, HostEvents, HostExits, HostProbes
 from paxos_ray.coordinator.maintenance.host_placement import (
     HostMoves,
     has_own_strategy,
@@ -53,7 +52,7 @@ from paxos_ray.system.logs import log
 from paxos_ray.transport import registry
 from paxos_ray.transport.citizens import HostPeer
 from paxos_ray.transport.hosts import relayed_hosts
-from paxos_ray.transport.node_probes import choose_responsive, raylet_address
+from paxos_ray.transport.probes import choose_responsive, raylet_address
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.ray_internals import actor_record
 from paxos_ray.wire import messages

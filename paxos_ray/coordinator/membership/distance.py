@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from ray.exceptions import RayError
 
-from paxos_ray.coordinator.membership.slowness import Cause, Delay, Verdict
+from paxos_ray.coordinator.membership.slow_citizens import Cause, Delay, Verdict
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.transport.peer import Peer

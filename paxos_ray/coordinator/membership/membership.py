@@ -18,9 +18,8 @@ from paxos_ray.citizen.recovery import precedes
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.disks import Disks
 from paxos_ray.coordinator.membership.joining import MAX_INSTALL_FAILURES, Joining
-from paxos_ray.coordinator.membership.launches import Launches, Move
+from paxos_ray.coordinator.membership.launches import Launches, Move, Renewal
 from paxos_ray.coordinator.membership.nodes import Nodes
-from paxos_ray.coordinator.membership.renewal import Renewal
 from paxos_ray.coordinator.membership.stored_files import READ_BYTES_PER_S
 from paxos_ray.coordinator.membership.voter_restarts import VoterRestarts
 from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED

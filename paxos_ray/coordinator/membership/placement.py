@@ -96,7 +96,7 @@ class _Rank(NamedTuple):
     node_class: NodeClass
     load: int
     is_shunned: bool
-    lacks_coordinator: bool  # a citizen on the coordinator's node can lead; see `leader_placement`
+    lacks_coordinator: bool  # a citizen on the coordinator's node can lead; see `relay_placement`
     zone_load: int
 
 

@@ -1,4 +1,4 @@
-"""Moves the coordinator off a node that is draining or worse than others.
+"""Moves the coordinator off a node that is draining or worse than others, and the leader with it.
 
 The coordinator must remain the same actor, because its permanent death tells clients that the
 island has shut down. It therefore asks Ray to restart it on the best node that its options allow
@@ -16,9 +16,11 @@ from ray.exceptions import RayError
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.distance import CoordinatorDistance, PlacedDeputy
 from paxos_ray.coordinator.membership.eviction import end_placeholder, occupy_after_exit
+from paxos_ray.coordinator.membership.launches import RateLimit
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.slow_citizens import SlowCitizens
+from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.retry import within
 from paxos_ray.transport.ray_internals import actor_record
@@ -37,6 +39,13 @@ _FLUSH_DELAY_S = 0.2  # time for the coordinator's last messages to reach its cl
 
 Announce = Callable[[str], Awaitable[None]]
 """Records the move in an event with the given ID, and redirects clients to the deputy."""
+
+STABLE_FOR_S = 1.0
+"""How long the island must be unchanged before the leader hands over."""
+
+HANDOVER_BURST = 4
+HANDOVER_INTERVAL_S = 60.0
+"""After `HANDOVER_BURST` handovers, allow one per interval, in case elections undo them."""
 
 
 class RelayPlacement:
@@ -121,3 +130,54 @@ class RelayPlacement:
                 await occupy_after_exit(self._router.island, self._nodes.here)
         await asyncio.sleep(_FLUSH_DELAY_S)
         await asyncio.to_thread(ray.kill, actor, no_restart=False)
+
+
+async def keep_leader_near(router: Router, membership: Membership) -> None:
+    """Run forever, moving leadership to a citizen on this node whenever all is well.
+
+    Keeps the leader on the coordinator's node.
+
+    A write then takes two network round trips: from the client to that node, and from there to the
+    other voters. Otherwise it takes four, because the coordinator relays all of the leader's
+    messages.
+
+    The leader follows the coordinator rather than the reverse, because a new leader takes over in
+    milliseconds, whereas a new coordinator would have to be started.
+    """
+    rate_limit = RateLimit(HANDOVER_INTERVAL_S, asyncio.get_running_loop().time)
+    rate_limit.refill(HANDOVER_BURST)
+    before: tuple[Member | None, int] = None, 0
+    allowed_in = -1  # the government granted a handover; its leader may ignore some hints
+    while True:
+        await asyncio.sleep(STABLE_FOR_S)
+        leader, successor = router.leader, find_successor(router, membership)
+        present = successor, router.known
+        is_stable = present == before
+        before = present
+        if leader is None or successor is None or not is_stable:
+            continue
+        if allowed_in == router.known or rate_limit.take(1):
+            allowed_in = router.known
+            router.narrator.handover = successor.id, "to be on the coordinator's node"
+            await router.citizens.attempt(leader, leader.citizen.hand_over.remote(successor.id))
+            router.schedule(leader, 0.0)
+
+
+def find_successor(router: Router, membership: Membership) -> Member | None:
+    """Return the citizen that should take over as leader.
+
+    Returns None if the leader is already on this node, no other citizen is on it, or anything is
+    wrong.
+    """
+    government, leader, here = router.government, router.leader, membership.nodes.here
+    if government is None or leader is None or leader.node == here or not membership.shaped:
+        return None
+    if leader.introduction is None or not membership.nodes.confirmed:
+        return None
+    if router.links.separates_relays:  # the deputy would depose a leader on this node
+        return None
+    members = [router.members[id] for id in (*government.parliament, *government.constituents)]
+    if not all(member.able for member in members) or here in membership.nodes.slow():
+        return None
+    fit = (each for each in members if not (each.may_be_slow or each.disk_full))
+    return next((each for each in fit if each.node == here), None)

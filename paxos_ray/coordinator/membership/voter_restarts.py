@@ -11,7 +11,7 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
 from paxos_ray.retry import Backoff
 from paxos_ray.storage.inventory import plan_restart
-from paxos_ray.transport.node_probes import silent_among
+from paxos_ray.transport.probes import silent_among
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.settings import TargetSize
 

@@ -13,8 +13,7 @@ from paxos_ray.coordinator.relaying.discovery import SoleRelayDetector
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.witnesses import Verdict, ask_witnesses
 from paxos_ray.core.government import Government
-from paxos_ray.transport.node_probes import raylet_address
-from paxos_ray.transport.probes import PROCESS_TIMEOUT_S, process_answers
+from paxos_ray.transport.probes import PROCESS_TIMEOUT_S, process_answers, raylet_address
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.settings import DEPUTIES
 

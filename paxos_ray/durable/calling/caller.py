@@ -27,11 +27,10 @@ from paxos_ray.durable.calling.context_base import CallingContext
 from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.large_values import RunName, content_of, expand
 from paxos_ray.durable.calling.pending_calls import Call, PendingCalls
-from paxos_ray.durable.calling.port import ClientPort, lazy_hosts, note_use
+from paxos_ray.durable.calling.port import ClientPort, lazy_hosts, note_use, read_from_worker
 from paxos_ray.durable.calling.run_waiting import announced_reply, ended_run, reply_in, taken_run
 from paxos_ray.durable.calling.shares import LargeCallLimit, ParkedCalls, Shares
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, finish
-from paxos_ray.durable.calling.worker_reads import read_from_worker
 from paxos_ray.durable.data import pieces
 from paxos_ray.durable.data.deployment_fields import About, source_of
 from paxos_ray.durable.data.protocol import (

@@ -29,15 +29,14 @@ from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.handles.contexts import HandleContext
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.sending import Call
-from paxos_ray.machines.actors.calls import Store, wire_name
+from paxos_ray.machines.actors.calls import Store, is_start, unwrapped, wire_name
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.rows import Plain
 from paxos_ray.machines.actors.schema.signal_rows import signalled_run
 from paxos_ray.machines.actors.schema.step_rows import Callee
-from paxos_ray.machines.actors.starts import is_start, unwrapped
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.operations import REGISTRY, Operation, kind_in_name
-from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.base import declaration_of
 
 _STORING_ACTOR_METHODS: Final = (
     wire_name(Store.post),

@@ -4,12 +4,11 @@ from typing import cast
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.calling.caller import ActorCaller
-from paxos_ray.durable.calling.port import call_store
+from paxos_ray.durable.calling.port import call_store, read_from_worker
 from paxos_ray.durable.calling.waiters import Waiter
-from paxos_ray.durable.calling.worker_reads import read_from_worker
 from paxos_ray.durable.data.deployment_fields import About
 from paxos_ray.handles.messages import TIMEOUT_S
-from paxos_ray.handles.recipients import Recipient
+from paxos_ray.handles.sending import Recipient
 from paxos_ray.machines.actors.calls import Query, Store, query_of
 from paxos_ray.machines.actors.schema.answers import hosts_in
 from paxos_ray.machines.actors.schema.rows import CREATE, CREATIONS

@@ -9,18 +9,19 @@ from typing import Any, cast
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.client.flow_control import CALL_BYTES
+from paxos_ray.client.flow_control import CALL_BYTES, in_event_loop
 from paxos_ray.client.interfaces import Hosts
+from paxos_ray.client.outages import is_awaiting_worker, timed_out
 from paxos_ray.client.response import Response
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.protocol import Done, Repeatable
-from paxos_ray.machines.actors.calls import Store, StoreCall, is_change, level_of, query_of
+from paxos_ray.machines.actors.calls import Query, Store, StoreCall, is_change, level_of, query_of
 from paxos_ray.machines.actors.schema.answers import retention_in
 from paxos_ray.machines.actors.schema.retention_rows import (
     KEEP_IDLE_ACTORS,
 )
 from paxos_ray.machines.operations import Operation
-from paxos_ray.wire.errors import OutcomeUnknown, Overloaded, TimedOut
+from paxos_ray.wire.errors import NoQuorum, OutcomeUnknown, Overloaded, TimedOut
 
 _RETRY_DELAY_S = 0.1
 
@@ -29,6 +30,9 @@ lazy_hosts: dict[Hosts, Callable[[str], None]] = {}
 
 The callbacks are thread-safe and never block. Hot paths first check whether this dict is empty.
 """
+
+_MIN_WAIT_S = 0.05
+_MAX_LOOP_BLOCK_S = 1.0
 
 
 def call_store[T](client: Client, call: StoreCall[T], limit_s: float | None) -> T:
@@ -139,3 +143,26 @@ def note_use(client: Client, group: str) -> None:
     """
     if lazy_hosts and (notify := lazy_hosts.get(client.link.hosts)) is not None:
         notify(group)
+
+
+def read_from_worker[T](client: Client, query: Query[T], limit_s: float | None = None) -> T:
+    """Return the result of a query. `limit_s` applies only while the worker is down or starting.
+
+    Reads the group information that an embedded island's client needs to encode a call.
+
+    In other processes, `Island.actors` has already read this information. A client's handles can
+    exist before the worker is running, so their first call may have to wait for the worker.
+    """
+    message = "the call was not sent"
+    if limit_s is None and in_event_loop():
+        limit_s = _MAX_LOOP_BLOCK_S
+        message += " (in a coroutine, `submit` and `start_async` wait for the worker)"
+    group, _, _ = query
+    response: Response[T] = client.read(query)
+    while True:
+        try:
+            return response.result(None if limit_s is None else max(limit_s, _MIN_WAIT_S))
+        except TimedOut as error:
+            is_waiting = is_awaiting_worker(client.link, group)
+            if isinstance(error, NoQuorum) or response.error or is_waiting:
+                raise timed_out(message, type(error)) from None

@@ -25,9 +25,9 @@ from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot, Turn
 from paxos_ray.durable.host.turns.outcomes import unpack_timers
 from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate
 from paxos_ray.durable.runtime.activations import Activations
-from paxos_ray.durable.runtime.diagnostics.effect_watch import EffectWatch
 from paxos_ray.durable.runtime.diagnostics.misuse import check_arguments
 from paxos_ray.durable.runtime.diagnostics.notices import Notices
+from paxos_ray.durable.runtime.diagnostics.watched_activations import EffectWatch
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.observability.monitor import line_of
 from paxos_ray.durable.runtime.replay.checked_replay import with_changes

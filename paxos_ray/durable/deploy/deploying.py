@@ -43,8 +43,7 @@ from paxos_ray.durable.deploy.environment import (
     with_environment,
     with_variables,
 )
-from paxos_ray.durable.deploy.other_arguments import PassedArguments
-from paxos_ray.durable.deploy.plans import DeployRequest, Group, Plan, read_group
+from paxos_ray.durable.deploy.plans import DeployRequest, Group, PassedArguments, Plan, read_group
 from paxos_ray.durable.deploy.settings import (
     DEFAULT_HOSTS,
     checked_settings,

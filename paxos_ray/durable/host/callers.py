@@ -49,7 +49,7 @@ from paxos_ray.durable.host.slot_mail import SlotMail
 from paxos_ray.durable.host.slots import Blame, Caller, Slot, Stream, Turn
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.stopping import stop
-from paxos_ray.durable.host.turns.turn_kinds import TurnKind
+from paxos_ray.durable.host.turns.turn_results import TurnKind
 from paxos_ray.durable.host.turns.turns import MAX_REPLY_BYTES, Turns
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER as LARGE_VALUE
 from paxos_ray.machines.actors.schema.answers import RepliesPage

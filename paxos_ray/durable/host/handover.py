@@ -14,7 +14,7 @@ time.
 from typing import Final
 
 from paxos_ray.durable.host.slots import Actor, Slot, Turn
-from paxos_ray.durable.host.turns.turn_kinds import CALLS
+from paxos_ray.durable.host.turns.turn_results import CALLS
 from paxos_ray.durable.workflows.steps import Attempt
 
 QUICK_S: Final = 0.2

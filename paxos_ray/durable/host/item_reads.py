@@ -11,7 +11,7 @@ reads, the query runs again, and the actor starts no new turns until the query f
 from collections.abc import Callable
 from typing import Final
 
-from paxos_ray.durable.collections.keys_request import KeysRequest
+from paxos_ray.durable.collections.table import KeysRequest
 from paxos_ray.durable.host.slots import Slot, Turn
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.turn_results import Outcome

@@ -4,7 +4,7 @@ Arguments are never stored: a call is admitted once they have arrived, and its c
 again to a new host. Neither is the reply to a query.
 
 The reply to any other call must outlast its host. The turn's thread therefore lends it to the
-voters as a large value, and commits only a placeholder (see `actors.runs.large_replies`). The host
+voters as a large value, and commits only a placeholder (see `actors.runs.values`). The host
 sends the caller its own copy, and reads the value only to answer a duplicate.
 """
 

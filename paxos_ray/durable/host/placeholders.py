@@ -29,8 +29,7 @@ from paxos_ray.durable.data.protocol import BARRIER, NO_RESULT, Placeholder, Wir
 from paxos_ray.durable.host.slots import Actor, Blame, Slot, Stream, Turn
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.turn_control import TurnControl
-from paxos_ray.durable.host.turns.turn_kinds import TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome
+from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER as LARGE_VALUE
 from paxos_ray.machines.actors.schema.answers import MailPage, RepliesPage
 from paxos_ray.machines.actors.schema.failure_messages import HANDLER_PREFIX

@@ -15,8 +15,7 @@ from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.suspicious_turns import host_crashed, is_given_up
 from paxos_ray.durable.host.turns.turn_control import TurnControl
-from paxos_ray.durable.host.turns.turn_kinds import CALLS, TurnKind
-from paxos_ray.durable.host.turns.turn_results import NOT_BEGUN, Outcome, RunCopy
+from paxos_ray.durable.host.turns.turn_results import CALLS, NOT_BEGUN, Outcome, RunCopy, TurnKind
 from paxos_ray.durable.host.turns.waits import Wait
 from paxos_ray.machines.actors.schema.run_rows import BLOCKED, PAUSED, RunPage
 

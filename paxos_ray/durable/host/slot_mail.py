@@ -17,7 +17,7 @@ from paxos_ray.durable.data.effects import FiredTimer
 from paxos_ray.durable.data.protocol import BARRIER
 from paxos_ray.durable.host.slots import Blame, Slot, Turn
 from paxos_ray.durable.host.store_client import StoreClient
-from paxos_ray.durable.host.turns.turn_kinds import TurnKind
+from paxos_ray.durable.host.turns.turn_results import TurnKind
 from paxos_ray.durable.host.turns.turns import Turns
 from paxos_ray.machines.actors.schema.answers import MailPage
 from paxos_ray.machines.actors.schema.rows import KEYED_MARK, NO_CALLER, Mail, checksum_of_mail

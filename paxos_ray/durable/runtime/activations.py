@@ -40,8 +40,7 @@ from paxos_ray.durable.data.trace_headers import HEADER_END, header_in, with_hea
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.host.slots import RunDelivery, Turn
 from paxos_ray.durable.host.turns.failures import with_misfit
-from paxos_ray.durable.host.turns.turn_kinds import STARTS, TurnKind
-from paxos_ray.durable.host.turns.turn_results import Cause, Outcome, RunUpdate
+from paxos_ray.durable.host.turns.turn_results import STARTS, Cause, Outcome, RunUpdate, TurnKind
 from paxos_ray.durable.runtime.diagnostics.misuse import encode_raised, for_user
 from paxos_ray.durable.runtime.diagnostics.run_errors import (
     add_advice,

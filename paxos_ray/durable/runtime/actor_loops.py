@@ -22,16 +22,16 @@ from typing import Any, Final
 
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.runtime.diagnostics.notices import Notices
-from paxos_ray.durable.runtime.django_connections import (
-    DJANGO,
-    async_connections,
-)
 from paxos_ray.durable.runtime.event_loops import (
     CANCEL_TIMEOUT_S,
     Loops,
     discard,
     has_tasks,
     tasks_with,
+)
+from paxos_ray.durable.runtime.hooks import (
+    DJANGO,
+    async_connections,
 )
 from paxos_ray.durable.runtime.observability.monitor import line_in
 from paxos_ray.durable.runtime.state.storing import Instance

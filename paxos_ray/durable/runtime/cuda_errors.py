@@ -19,8 +19,7 @@ from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.host.handover import QUICK_S
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.host.turns.turn_kinds import TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome
+from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.durable.runtime.program_stop import describe
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.run_rows import PAUSED

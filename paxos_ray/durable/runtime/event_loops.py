@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
-from paxos_ray.durable.runtime.django_connections import LoopThreads
+from paxos_ray.durable.runtime.hooks import LoopThreads
 from paxos_ray.durable.unstored.numeric_settings import call_in_own_mode
 from paxos_ray.system import real_time
 

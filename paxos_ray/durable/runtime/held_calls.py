@@ -17,8 +17,7 @@ from typing import Any, Final
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.host.slots import Actor, Turn
-from paxos_ray.durable.host.turns.turn_kinds import TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome
+from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.durable.host.turns.turns import Turns
 from paxos_ray.durable.runtime import program_stop
 from paxos_ray.durable.runtime.program_stop import ProgramStop, describe

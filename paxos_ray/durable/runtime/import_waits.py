@@ -16,8 +16,7 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.failures import paused, with_misfit
-from paxos_ray.durable.host.turns.turn_kinds import CALLS, TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome
+from paxos_ray.durable.host.turns.turn_results import CALLS, Outcome, TurnKind
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.run_rows import PAUSED, RunKey

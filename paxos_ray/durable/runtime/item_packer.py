@@ -24,8 +24,7 @@ from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns import packing
 from paxos_ray.durable.host.turns.failures import failure
 from paxos_ray.durable.host.turns.packing import Pack, Packer
-from paxos_ray.durable.host.turns.turn_kinds import TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome
+from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.machines.actors.schema.pack_rows import NONCE_BYTES, Survivors
 from paxos_ray.machines.errors import IslandFull, TurnCancelled
 from paxos_ray.machines.level import Feature

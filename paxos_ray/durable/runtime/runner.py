@@ -22,7 +22,7 @@ from typing import Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope, IslandId, OwnIslands
-from paxos_ray.client.repeats import Repeat, repeats
+from paxos_ray.client.steps import Repeat, repeats
 from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.calling.call_keys import MethodKeys
 from paxos_ray.durable.calling.large_values import with_patience
@@ -32,7 +32,7 @@ from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data import pieces
 from paxos_ray.durable.data.deployment_fields import Deployed
-from paxos_ray.durable.data.equal_schedules import StoredSchedules
+from paxos_ray.durable.data.effects import StoredSchedules
 from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.protocol import MUST_EXIST, NO_RESULT, encode_error
 from paxos_ray.durable.data.values import (
@@ -43,8 +43,7 @@ from paxos_ray.durable.data.values import (
     too_large,
 )
 from paxos_ray.durable.host.slots import Actor, Turn
-from paxos_ray.durable.host.turns.turn_kinds import CALLS, STARTS, TurnKind
-from paxos_ray.durable.host.turns.turn_results import Cause, Outcome
+from paxos_ray.durable.host.turns.turn_results import CALLS, STARTS, Cause, Outcome, TurnKind
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.runtime import method_calls
 from paxos_ray.durable.runtime.actor_loops import ActorLoops
@@ -56,11 +55,11 @@ from paxos_ray.durable.runtime.diagnostics.misuse import (
     refuse_generator,
 )
 from paxos_ray.durable.runtime.diagnostics.notices import Notices
-from paxos_ray.durable.runtime.django_connections import (
+from paxos_ray.durable.runtime.hooks import (
     DJANGO,
+    call_within,
     close_old_connections,
 )
-from paxos_ray.durable.runtime.hooks import call_within
 from paxos_ray.durable.runtime.schedule_planner import SchedulePlanner, ScheduleReader
 from paxos_ray.durable.runtime.state.actor_loading import (
     ActorMigration,

@@ -37,7 +37,7 @@ _WARNING_INTERVAL_S: Final = 60.0
 
 
 class ScheduleReader:
-    """Reads and digests the arguments of a group's schedules. See `data.equal_schedules`.
+    """Reads and digests the arguments of a group's schedules. See `data.effects`.
 
     The `StoredSchedules` for a host of `group`.
     """

@@ -22,8 +22,7 @@ from typing import Any, Final
 from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
-from paxos_ray.durable.host.turns.turn_kinds import TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome
+from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.durable.runtime.detached.attempt_watch import name_of
 from paxos_ray.durable.runtime.detached.process_waits import awaited_runs_of
 from paxos_ray.durable.runtime.held_calls import HeldCalls

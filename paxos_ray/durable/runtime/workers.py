@@ -14,6 +14,7 @@ outcomes, unless turns already have a lead.
 """
 
 import asyncio
+import sys
 import threading
 import time
 from collections import deque
@@ -22,8 +23,7 @@ from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
-from paxos_ray.durable.runtime.ray_parent import outlasting_ray
-from paxos_ray.system import real_time
+from paxos_ray.system import children_of_thread, real_time
 
 WAITING_S: Final = 0.001
 """How long a blocked method may delay other turns before another thread becomes the lead."""
@@ -39,6 +39,8 @@ QUICK_S: Final = 0.000_5
 
 IDLE_S: Final = 30.0
 """How long an idle thread waits before it exits."""
+
+_POLL_INTERVAL_S: Final = 5.0
 
 
 class _Work[T, R](Protocol):
@@ -248,3 +250,28 @@ def _run_begun(worker: _Worker) -> float:
         if lane.lead is worker:
             lane.lead_began = now
     return time_s
+
+
+def is_ray_connected() -> bool:
+    """Return whether this process is connected to a cluster, without importing Ray."""
+    # Another thread may still be importing Ray.
+    is_initialized = getattr(sys.modules.get("ray"), "is_initialized", None)
+    return is_initialized is not None and bool(is_initialized())
+
+
+def outlasting_ray[**P](target: Callable[P, object]) -> Callable[P, None]:
+    """Wrap a thread's `target` so that the thread outlives any cluster that it starts.
+
+    Keeps a thread alive if user code started a local Ray cluster in it.
+
+    Ray starts a cluster automatically when a program submits its first task without calling
+    `ray.init`. On an embedded island, that happens in one of this package's threads. Linux kills
+    the cluster's processes when that thread exits, and Ray then terminates the program.
+    """
+
+    def run(*args: P.args, **kwargs: P.kwargs) -> None:
+        target(*args, **kwargs)
+        while is_ray_connected() and "raylet" in children_of_thread():
+            time.sleep(_POLL_INTERVAL_S)
+
+    return run

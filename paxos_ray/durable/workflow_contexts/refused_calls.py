@@ -18,8 +18,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver
 from paxos_ray.durable.calling.call_keys import ids_in_chain
 from paxos_ray.durable.data.protocol import decode_reply, encode_failure
-from paxos_ray.durable.workflow_contexts.call_targets import CallId, CallTarget
-from paxos_ray.durable.workflow_contexts.step_numbers import NumberedCall
+from paxos_ray.durable.workflow_contexts.call_targets import CallId, CallTarget, NumberedCall
 from paxos_ray.durable.workflow_contexts.step_records import StepRecords, note_of
 from paxos_ray.machines.classes.results import raised
 from paxos_ray.wire.errors import PaxosError

@@ -38,7 +38,7 @@ from paxos_ray.durable.workflows.loop import InlineExecutor
 from paxos_ray.durable.workflows.replay.step_identity import Seen, digest_of
 from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.handles.sending import Call, Message
-from paxos_ray.machines.actors.starts import recipient_of
+from paxos_ray.machines.actors.calls import recipient_of
 from paxos_ray.machines.errors import (
     InvalidArguments,
     NoContext,

@@ -30,9 +30,9 @@ from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.values import pack_arguments
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.states.actor_class import ActorClass
+from paxos_ray.durable.workflow_contexts.call_targets import FreeNumber
 from paxos_ray.durable.workflow_contexts.checkpoints import Checkpoint, pickle_value, value_digest
 from paxos_ray.durable.workflow_contexts.step_calls import StepCalls
-from paxos_ray.durable.workflow_contexts.step_numbers import FreeNumber
 from paxos_ray.durable.workflows.attempts.step_output import WaitingOutput
 from paxos_ray.durable.workflows.journal import (
     CHECKPOINT,

@@ -31,6 +31,8 @@ from paxos_ray.durable.workflow_contexts.call_targets import (
     WITHOUT_KEY,
     CallId,
     DeletedTargets,
+    NumberedCall,
+    StepNumbers,
     Write,
     write_of,
 )
@@ -50,7 +52,6 @@ from paxos_ray.durable.workflow_contexts.key_limit import (
     may_be_doubled_error,
 )
 from paxos_ray.durable.workflow_contexts.refused_calls import RefusedCalls
-from paxos_ray.durable.workflow_contexts.step_numbers import NumberedCall, StepNumbers
 from paxos_ray.durable.workflow_contexts.step_records import StepRecords
 from paxos_ray.durable.workflow_contexts.undone_calls import UndoneCalls
 from paxos_ray.durable.workflows.diagnostics.other_islands import (

@@ -18,8 +18,7 @@ from typing import Final, NamedTuple
 
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.call_keys import ids_in_chain
-from paxos_ray.durable.workflow_contexts.call_targets import CallId, CallTarget, Write
-from paxos_ray.durable.workflow_contexts.step_numbers import NumberedCall
+from paxos_ray.durable.workflow_contexts.call_targets import CallId, CallTarget, NumberedCall, Write
 from paxos_ray.durable.workflow_contexts.step_records import StepRecords, note_of
 from paxos_ray.machines.errors import IdempotencyConflict
 from paxos_ray.wire.errors import PaxosError

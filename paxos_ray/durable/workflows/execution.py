@@ -52,8 +52,8 @@ from paxos_ray.durable.workflows.diagnostics.unawaited_steps import UnawaitedSte
 from paxos_ray.durable.workflows.journal import Entry, OutputRow, Version, name_in
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.durable.workflows.replay.argument_check import ArgumentCheck
-from paxos_ray.durable.workflows.replay.earlier_pythons import RecordedDigests
 from paxos_ray.durable.workflows.replay.history import FunctionCheck, History
+from paxos_ray.durable.workflows.replay.step_identity import RecordedDigests
 from paxos_ray.durable.workflows.steps import (
     Attempt,
     Event,

@@ -9,9 +9,8 @@ from uuid import uuid4
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.client.interfaces import ArgumentFailed
-from paxos_ray.client.repeats import log_once, warn_of_repeat
 from paxos_ray.client.response import Response
-from paxos_ray.client.steps import origin_of_task, task_origin
+from paxos_ray.client.steps import log_once, origin_of_task, task_origin, warn_of_repeat
 from paxos_ray.client.tracing import API
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.context_base import (
@@ -45,8 +44,13 @@ from paxos_ray.handles.idempotency import (
     digest_level,
     is_repeated_step,
 )
-from paxos_ray.handles.recipients import check_message, check_message_async
-from paxos_ray.handles.sending import Message, send_with_turn, sending_context
+from paxos_ray.handles.sending import (
+    Message,
+    check_message,
+    check_message_async,
+    send_with_turn,
+    sending_context,
+)
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.holders import tag_of, with_holder
 from paxos_ray.machines.actors.schema.keys import decode_key

@@ -4,15 +4,29 @@ A caller identifies an operation by its method, as in `query_of(group, Store.run
 so the arguments and the result have that method's types. The call itself is a plain `Operation`,
 because the log accepts only plain values. A change's keyword-only arguments become its named fields
 (see `method_spec`).
+
+Recognizes starts and messages among the operations that methods send.
+
+Such an operation may have an idempotency key. One that was waiting in an old state may also use an
+old form, which wraps the start or message in envelopes (see `old_forms`).
 """
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Concatenate, Final, cast
 
+from paxos_ray.machines.actors.methods.old_forms import STARTS
 from paxos_ray.machines.actors.schema.answers import Summary
+from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.operations import REGISTRY, Operation, qualified, split_fields, without_key
+from paxos_ray.machines.operations import (
+    REGISTRY,
+    Operation,
+    qualified,
+    split_fields,
+    unqualified,
+    without_key,
+)
 from paxos_ray.machines.standard.method_spec import MethodSpec
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -159,3 +173,46 @@ class AsyncStoreReader:
         """Call a query method on the store and return its result."""
         answer: T = await self._answer(query_of(self._group, method, *args, **kwargs))
         return answer
+
+
+_NAMES_IN_JOURNALS: Final = {
+    wire_name(Store.retry_run): "retry_if_failed",
+    wire_name(Store.delete_run): "delete_if_ended",
+}
+"""The journal names of the changes that only failure handlers send as messages."""
+
+
+def for_parent(parent: Parent | None, message: Change[int]) -> Change[int]:
+    """Attach an optional parent to an actor message, for any run that it starts."""
+    if parent is None:
+        return message
+    group, method, arguments = message
+    return cast("Change[int]", (group, method, (*arguments, {"parent": tuple(parent)})))
+
+
+def unwrapped(operation: Operation) -> Operation:
+    """Strip the idempotency key and envelopes from any object's operation."""
+    operation = without_key(operation)
+    while (inner := enclosed_in(operation)) is not None:
+        operation = inner
+    return operation
+
+
+def recipient_of(message: Operation) -> tuple[str, str]:
+    """Return the target and method name that identify a message in a run's journal.
+
+    The target is an object or group. Open runs have these names in their journals, so they must not
+    depend on the operation's form.
+    """
+    target, method, arguments = unwrapped(message)
+    if method == wire_name(Store.deliver):
+        _, method, *_ = arguments
+    elif method in STARTS:
+        method = wire_name(Store.start_run)
+    return target, _NAMES_IN_JOURNALS.get(method) or unqualified(method)
+
+
+def is_start(operation: Operation) -> bool:
+    """Return whether an operation starts a run."""
+    _, method, _ = unwrapped(operation)
+    return method in STARTS

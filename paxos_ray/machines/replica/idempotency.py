@@ -17,7 +17,7 @@
    with that key fails with `ActorErased`.
 8. The automatic keys of methods are stored here too, but follow the rules in `turn_keys`.
 9. An actor's large result is a large value, which counts toward the quota but not toward
-   `CAPACITY_BYTES`. See `actors.runs.large_replies`.
+   `CAPACITY_BYTES`. See `actors.runs.values`.
 
 The operation is `(object, KEYED, (key, ttl_ms, digest, method, *arguments))`.
 """
@@ -30,14 +30,13 @@ from itertools import islice
 from math import inf
 from typing import Any, Final, NamedTuple
 
+from paxos_ray.machines.actors.calls import unwrapped
 from paxos_ray.machines.actors.holdings import Holdings
-from paxos_ray.machines.actors.runs.large_replies import LargeReplies, key_of_result
-from paxos_ray.machines.actors.runs.values import PLACEHOLDER
+from paxos_ray.machines.actors.runs.values import PLACEHOLDER, LargeReplies, key_of_result
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED, alias_of, is_hashed
 from paxos_ray.machines.actors.schema.holders import RESULT_GONE, holder_in
 from paxos_ray.machines.actors.schema.signal_rows import signalled_run
 from paxos_ray.machines.actors.schema.turn_keys import Stamp, is_turn_key
-from paxos_ray.machines.actors.starts import unwrapped
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import (

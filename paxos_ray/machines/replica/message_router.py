@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any, Final
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.actors.runs.large_replies import LargeReplies
-from paxos_ray.machines.actors.runs.values import RunValues
+from paxos_ray.machines.actors.calls import is_start, unwrapped
+from paxos_ray.machines.actors.runs.values import LargeReplies, RunValues
 from paxos_ray.machines.actors.schema.erasure_rows import (
     ERASED_PER_ENTRY,
     SEARCHED_PER_ENTRY,
@@ -24,7 +24,6 @@ from paxos_ray.machines.actors.schema.erasure_rows import (
 from paxos_ray.machines.actors.schema.family_rows import ParentId
 from paxos_ray.machines.actors.schema.holders import TAG_LENGTH, holder_in
 from paxos_ray.machines.actors.schema.rows import plain_row
-from paxos_ray.machines.actors.starts import is_start, unwrapped
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.actors.turns.uploads import Uploads
 from paxos_ray.machines.classes.results import failure_of

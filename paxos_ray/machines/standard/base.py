@@ -5,21 +5,25 @@ Qualifying the name prevents calling another kind's method by mistake. For examp
 queues have `put`.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
+from importlib import import_module
 from itertools import islice
 from sys import maxsize
-from typing import Any, ClassVar, Self, cast
+from typing import Any, ClassVar, Final, NamedTuple, Self, cast
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidSnapshot, UnknownMethod, island_full
 from paxos_ray.machines.level import FIRST, Feature
-from paxos_ray.machines.operations import qualified
+from paxos_ray.machines.operations import kind_in_name, qualified, unqualified
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.paging.weighing import Weighing, weighing
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.method_spec import CHANGE_MARK, QUERY_MARK, MethodSpec
-from paxos_ray.machines.standard.roles import Action
+from paxos_ray.machines.standard.roles import Action, Arguments, Role
 from paxos_ray.machines.values.checks import Duration
+from paxos_ray.machines.values.limits import heft_of
 
 MAX_ENDED_PER_ENTRY = 1_000
 """The maximum number of leases or session holdings that an object ends before one entry.
@@ -33,6 +37,12 @@ NO_SESSION = (0, 0)
 
 imported_kinds: dict[str, type[Standard]] = {}
 """The machines that this process has imported, by kind. Only clients may depend on this."""
+
+PAGE_BYTES: Final = 1 << 20
+"""The default page size. A citizen measures this much data in a few milliseconds at most."""
+
+PAGE_ENTRIES: Final = 1_000
+"""The maximum number of map entries per page. `Limits.answer_bytes` never rejects this few."""
 
 
 class Standard:
@@ -265,3 +275,59 @@ def session_of(value: Any) -> tuple[int, int]:
     """Validate and return a session name from a snapshot. Raises `TypeError` or `ValueError`."""
     government, entry = value
     return natural(government), natural(entry)
+
+
+class Declaration(NamedTuple):
+    """A method's role. Only the methods of standard objects have a `machine` and a `spec`."""
+
+    role: Role
+    machine: type[Standard] | None = None
+    spec: MethodSpec | None = None
+
+    def named(self, arguments: Sequence[Any]) -> Arguments:
+        """Return a call's arguments by parameter name."""
+        return {} if self.spec is None else self.spec.named(arguments)
+
+    def holds(self, arguments: Sequence[Any]) -> bool:
+        """Return whether a successful call leaves something that belongs to the session."""
+        if self.role.holds_if is None:
+            return self.role.action is Action.REQUEST
+        return self.role.holds_if(self.named(arguments))
+
+
+@lru_cache(maxsize=4_096)
+def declaration_of(method: str) -> Declaration:
+    """Return the declaration of an operation's method.
+
+    Looks up what a method declares, given the name that an operation uses for it.
+
+    Handles' methods are pickled by value, also into stored state and for other releases. They must
+    therefore not keep any of this in their attributes.
+
+    The methods of counters and replicated classes count as writes. Queries and the methods of the
+    island's own machines have no role, and need no special treatment.
+    """
+    if (kind := kind_in_name(method)) is None:
+        return Declaration(roles.WRITE)
+    machine = imported_kinds.get(kind)  # importing the other kinds would slow down a first call
+    if machine is None:
+        kinds = import_module("paxos_ray.machines.replica.kinds")  # imports every kind
+        machine = next((each for each in kinds.STANDARD if each.kind == kind), None)
+    if machine is None or not machine.has_roles:
+        return Declaration(roles.MANAGE)
+    name = unqualified(method)
+    spec = machine.changes.get(name) or machine.queries.get(name)
+    return Declaration((spec and spec.role) or roles.MANAGE, machine, spec)
+
+
+def within_bytes[T](entries: Iterable[T], limit_bytes: int) -> Iterator[T]:
+    """Yield the leading entries that fit in about `limit_bytes`, always including the first.
+
+    Limits the size in bytes of each page in a paginated read.
+    """
+    left_bytes = limit_bytes
+    for index, entry in enumerate(entries):
+        left_bytes -= heft_of(entry, left_bytes)
+        if left_bytes < 0 and index:
+            return
+        yield entry

@@ -10,7 +10,15 @@ from paxos_ray.machines.errors import InvalidArguments, WrongValue, island_full
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard import roles
-from paxos_ray.machines.standard.base import ending_limit, first, natural, stamp_after
+from paxos_ray.machines.standard.base import (
+    PAGE_BYTES,
+    PAGE_ENTRIES,
+    ending_limit,
+    first,
+    natural,
+    stamp_after,
+    within_bytes,
+)
 from paxos_ray.machines.standard.key_index import KeyIndex, SessionKeyIndex
 from paxos_ray.machines.standard.map_entries import (
     DeletedRange,
@@ -23,7 +31,6 @@ from paxos_ray.machines.standard.map_entries import (
     free_range,
 )
 from paxos_ray.machines.standard.method_spec import change, compares, query, since
-from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES, within_bytes
 from paxos_ray.machines.standard.roles import Arguments, Ends
 from paxos_ray.machines.values.argument_kinds import (
     FLAG,

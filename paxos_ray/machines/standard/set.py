@@ -10,9 +10,8 @@ from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.paging.weighing import Weighing
 from paxos_ray.machines.standard import roles
-from paxos_ray.machines.standard.base import Standard, check_quota, first, natural
+from paxos_ray.machines.standard.base import Standard, check_quota, first, natural, within_bytes
 from paxos_ray.machines.standard.method_spec import change, compares, query
-from paxos_ray.machines.standard.page_limit import within_bytes
 from paxos_ray.machines.standard.roles import Arguments
 from paxos_ray.machines.values.argument_kinds import NATURAL, PLAIN, POSITIVE, SEVERAL, maybe
 from paxos_ray.machines.values.digest import canonical

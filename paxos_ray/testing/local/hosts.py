@@ -14,8 +14,7 @@ from paxos_ray.durable.calling.run_waiting import awaited_topics
 from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.runtime.steps.busy_callees import BusyCheck
-from paxos_ray.durable.runtime.steps.callee_waits import is_circular
-from paxos_ray.durable.runtime.steps.open_callees import GONE, signal_wait_of
+from paxos_ray.durable.runtime.steps.callee_waits import GONE, is_circular, signal_wait_of
 from paxos_ray.durable.workflows.client.asking import StepWait, step_waits
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.steps import Attempt

@@ -10,8 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.host.turns.turn_kinds import CALLS, STARTS, TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome
+from paxos_ray.durable.host.turns.turn_results import CALLS, STARTS, Outcome, TurnKind
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.local.agent_overrides import LIBRARY, Overrides, current_overrides
 from paxos_ray.machines.context import current_context

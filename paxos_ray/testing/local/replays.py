@@ -24,15 +24,15 @@ from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.host.turns.turn_kinds import TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome
+from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.durable.runtime.activations import Activations
-from paxos_ray.durable.runtime.diagnostics.effect_watch import effect_of, module_of, place_of
-from paxos_ray.durable.runtime.diagnostics.snapshots import Role
-from paxos_ray.durable.runtime.diagnostics.step_changes import StepWatch
+from paxos_ray.durable.runtime.diagnostics.step_changes import Role, StepWatch
 from paxos_ray.durable.runtime.diagnostics.watched_activations import (
     WatchedActivations,
+    effect_of,
+    module_of,
     not_deterministic,
+    place_of,
 )
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.runner import Runner
@@ -77,7 +77,7 @@ class ClockWatch:
     """Detects workflow method calls that read the clock or generate random numbers.
 
     Replay alone would miss them: a moment later, `datetime.now().hour < 12` has the same value.
-    Also records the calls that `effect_watch` finds.
+    Also records the calls that `EffectWatch` finds.
 
     `findings` describes calls from user code, which includes the actor's `package`.
     `has_library_calls` is true if an installed library made any.

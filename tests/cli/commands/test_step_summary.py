@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from paxos_ray import Limit, RunStep, StepAttempt
-from paxos_ray.cli.commands.step_summary import totals_by_name
+from paxos_ray.cli.commands.run_output import totals_by_name
 from paxos_ray.cli.ui import timeline
 from tests.cli.batches import HOSTILE, Batch, start
 from tests.durable import outside

@@ -10,7 +10,7 @@ import pytest
 from paxos_ray import HostActivity, IslandEvent, MethodStats, RunningTurn
 from paxos_ray.cli.ui.incidents import incidents_in
 from paxos_ray.coordinator.health import alarms_in, health_of
-from paxos_ray.coordinator.maintenance.host_events import HostEvents
+from paxos_ray.coordinator.maintenance.host_losses import HostEvents
 from paxos_ray.coordinator.maintenance.metrics import Totals, turn_readings
 from paxos_ray.coordinator.maintenance.survey_events import SurveyEvents
 from paxos_ray.coordinator.relaying.event_log import EventLog

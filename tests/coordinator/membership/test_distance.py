@@ -8,7 +8,7 @@ import pytest
 from paxos_ray.coordinator.health import alarms_in, degrading_alarms_in
 from paxos_ray.coordinator.membership import distance
 from paxos_ray.coordinator.membership.distance import CoordinatorDistance, PlacedDeputy
-from paxos_ray.coordinator.membership.slowness import SLOW_SCORE
+from paxos_ray.coordinator.membership.slow_citizens import SLOW_SCORE
 from paxos_ray.wire.reports import IslandReport, Progress
 from paxos_ray.wire.settings import Settings, TargetSize
 

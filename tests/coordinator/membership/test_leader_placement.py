@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.coordinator.membership import leader_placement
-from paxos_ray.coordinator.membership.leader_placement import (
+from paxos_ray.coordinator.membership import relay_placement
+from paxos_ray.coordinator.membership.relay_placement import (
     HANDOVER_BURST,
     STABLE_FOR_S,
     find_successor,
@@ -72,7 +72,7 @@ def test_the_leadership_does_not_go_back_and_forth_forever(
         router, membership = await island(cluster, "b")
         task = asyncio.ensure_future(keep_leader_near(router, membership))
         handed = 0
-        while asyncio.get_running_loop().time() < 0.9 * leader_placement.HANDOVER_INTERVAL_S:
+        while asyncio.get_running_loop().time() < 0.9 * relay_placement.HANDOVER_INTERVAL_S:
             await asyncio.sleep(STABLE_FOR_S)
             handed += router.leader.id == "b"
             while router.leader.id == "b":  # it does not know yet whether the others are well

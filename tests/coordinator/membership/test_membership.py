@@ -12,8 +12,8 @@ from ray.exceptions import ActorDiedError
 from paxos_ray import UpgradeNeeded
 from paxos_ray.coordinator.health import health_of
 from paxos_ray.coordinator.membership import joining as joining_module
+from paxos_ray.coordinator.membership import launches
 from paxos_ray.coordinator.membership import membership as membership_module
-from paxos_ray.coordinator.membership import renewal
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.voter_restarts import VoterRestarts
 from paxos_ray.coordinator.relaying.members import Member
@@ -215,7 +215,7 @@ def test_a_renewal_to_a_release_below_the_level_is_abandoned(
             with pytest.raises(UpgradeNeeded, match=r"10\.0\.0\.9 is too old.* restore a backup"):
                 membership.renewal.request("abc")
         else:
-            monkeypatch.setattr(renewal, "_CALLER_TIMEOUT_S", -1.0)
+            monkeypatch.setattr(launches, "_CALLER_TIMEOUT_S", -1.0)
             await membership._reconcile()
         assert membership.is_calm
         alarmed = replace(report(), old_package=membership.joining.old_package)

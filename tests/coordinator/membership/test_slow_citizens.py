@@ -8,9 +8,9 @@ import pytest
 
 from paxos_ray import Limits
 from paxos_ray.coordinator.membership import nodes as nodes_module
-from paxos_ray.coordinator.membership import slowness
-from paxos_ray.coordinator.membership.leader_placement import keep_leader_near
+from paxos_ray.coordinator.membership import slow_citizens
 from paxos_ray.coordinator.membership.placement import Needs
+from paxos_ray.coordinator.membership.relay_placement import keep_leader_near
 from paxos_ray.coordinator.membership.slow_citizens import (
     FORGET_AFTER_S,
     LEAVE_AFTER_S,
@@ -294,9 +294,9 @@ def test_two_slow_voters_of_five_are_left_out_but_not_three():
     five = SimpleNamespace(
         parliament=ids, citizens=ids, majority=ids[:3], minority=ids[3:], quorum=3
     )
-    assert slowness.successor(five, "ad", ids) == "e"
-    assert slowness.successor(five, "abd", ids) is None
-    assert slowness.successor(five, "ad", "abcd") is None
-    assert slowness.dispensable(five, "d", ids) == ["d"]
-    assert slowness.dispensable(five, "d", "acde") == []
-    assert slowness.dispensable(five, "ad", ids) == []
+    assert slow_citizens.choose_successor(five, "ad", ids) == "e"
+    assert slow_citizens.choose_successor(five, "abd", ids) is None
+    assert slow_citizens.choose_successor(five, "ad", "abcd") is None
+    assert slow_citizens.dispensable(five, "d", ids) == ["d"]
+    assert slow_citizens.dispensable(five, "d", "acde") == []
+    assert slow_citizens.dispensable(five, "ad", ids) == []

@@ -11,8 +11,8 @@ from ray.exceptions import ActorDiedError, ActorUnavailableError, RayError, RayT
 from paxos_ray.coordinator import survey as survey_module
 from paxos_ray.coordinator.health import alarms_in
 from paxos_ray.coordinator.membership import disks, joining
-from paxos_ray.coordinator.membership.leader_placement import find_successor
 from paxos_ray.coordinator.membership.membership import Membership
+from paxos_ray.coordinator.membership.relay_placement import find_successor
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.storage.disk_space import DiskState

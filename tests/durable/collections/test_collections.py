@@ -13,7 +13,7 @@ import paxos_ray
 from paxos_ray import DurableDict, DurableList
 from paxos_ray.durable.collections import table
 from paxos_ray.durable.host import store_client
-from paxos_ray.durable.runtime.state import limits
+from paxos_ray.durable.runtime.state import storing
 from paxos_ray.machines.actors.turns.items import ActorItems
 from tests.durable import drawn_collections, outside
 from tests.support.soon import SOON_S, until
@@ -297,7 +297,7 @@ def test_warnings_come_before_a_state_is_too_large(chat, caplog):
 
 
 def test_a_migration_converts_and_rewrites_any_number_of_items(deploy, chat, monkeypatch):
-    monkeypatch.setattr(limits, "CHANGE_BYTES", 1_000)
+    monkeypatch.setattr(storing, "CHANGE_BYTES", 1_000)
     chat.do("self.old = [Line('a')]; self.lines.extend(Line('bc') for _ in range(50))")
     deploy("text: str; size: int")
     convert = "self.old = List(self.old)\nfor each in self.old + self.lines: "
@@ -363,7 +363,7 @@ def test_outside_an_actor_they_are_kept_in_memory():
 
 @pytest.mark.parametrize("is_migration", [False, True])
 def test_a_value_that_equals_a_new_default_is_stored(deploy, chat, monkeypatch, is_migration):
-    monkeypatch.setattr(limits, "CHANGE_BYTES", 1_000)
+    monkeypatch.setattr(storing, "CHANGE_BYTES", 1_000)
     chat.do("self.lines.extend(Line('') for _ in range(9))")
     fill = "for each in self.lines: each.size = 0"
     deploy("text: str; size: int = 0", fill * is_migration)

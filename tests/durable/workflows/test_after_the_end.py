@@ -7,7 +7,7 @@ from paxos_ray.durable.runtime import activations
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.replay.history import History
-from paxos_ray.machines.actors.runs import unused_messages
+from paxos_ray.machines.actors.runs import transitions
 from tests.durable import outside
 from tests.durable.ballast import fill
 from tests.durable.runs import attempts, ignores_unheard_errors, reaches
@@ -33,7 +33,7 @@ def test_signals_do_not_pile_up_in_a_finished_run(island, start, monkeypatch, bo
     island.advance(0)
     island.actors("tickers", Ticker, hosts=1)["t"].begin(run)
     if kept:
-        monkeypatch.setattr(unused_messages, "MAX_LATE_SIGNALS", kept)
+        monkeypatch.setattr(transitions, "MAX_LATE_SIGNALS", kept)
     else:
         fill(island)
     island.advance(5_000)

@@ -6,9 +6,17 @@ from pathlib import Path
 import pytest
 
 import paxos_ray
-from paxos_ray.machines.actors.calls import Store, change_of, level_of, query_of
+from paxos_ray.machines.actors.calls import (
+    Store,
+    change_of,
+    for_parent,
+    is_start,
+    level_of,
+    query_of,
+    recipient_of,
+    unwrapped,
+)
 from paxos_ray.machines.actors.schema.family_rows import Parent
-from paxos_ray.machines.actors.starts import for_parent, is_start, recipient_of, unwrapped
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import sends_to_code, with_key
 from paxos_ray.machines.values.plain_pickle import dumps, loads

@@ -27,8 +27,7 @@ from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.protocol import NO_RESULT, Keyed, Origin
 from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.host.turns.turn_kinds import TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate
+from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate, TurnKind
 from paxos_ray.durable.runtime.detached.attempt_watch import AttemptWatch, name_of
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.workflows.execution import Misfit

@@ -17,8 +17,7 @@ from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data.protocol import NO_RESULT, encode_error
 from paxos_ray.durable.host.slots import Actor, Turn
-from paxos_ray.durable.host.turns.turn_kinds import TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome
+from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun

@@ -16,8 +16,7 @@ from paxos_ray.durable.data.protocol import BATCH_BYTES, NO_RESULT
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Blame, RunDelivery, Turn
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.turn_control import TurnControl
-from paxos_ray.durable.host.turns.turn_kinds import CALLS, TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome
+from paxos_ray.durable.host.turns.turn_results import CALLS, Outcome, TurnKind
 from paxos_ray.durable.host.turns.waits import Wait
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry

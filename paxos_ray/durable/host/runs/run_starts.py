@@ -19,8 +19,7 @@ from paxos_ray.durable.host.slots import ActiveRun, Actor, Blame, EarlyStart, Tu
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.failures import not_a_workflow
 from paxos_ray.durable.host.turns.turn_control import TurnControl
-from paxos_ray.durable.host.turns.turn_kinds import CALLS, TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate
+from paxos_ray.durable.host.turns.turn_results import CALLS, Outcome, RunUpdate, TurnKind
 from paxos_ray.durable.host.turns.waits import Wait
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import LoadedStart

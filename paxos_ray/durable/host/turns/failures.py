@@ -8,8 +8,7 @@ from collections.abc import Iterator
 
 from paxos_ray.durable.data.protocol import NO_RESULT, encode_error
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.host.turns.turn_kinds import CALLS, TurnKind
-from paxos_ray.durable.host.turns.turn_results import Failure, Outcome, RunUpdate
+from paxos_ray.durable.host.turns.turn_results import CALLS, Failure, Outcome, RunUpdate, TurnKind
 from paxos_ray.machines.actors.schema.rows import GET_OR_CREATE
 from paxos_ray.machines.actors.schema.run_rows import (
     FAILED,

@@ -17,8 +17,7 @@ from paxos_ray.durable.data.protocol import Keyed
 from paxos_ray.durable.host.slots import Actor, Batch, Slot, Turn
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.packing import Pack
-from paxos_ray.durable.host.turns.turn_kinds import TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate
+from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate, TurnKind
 from paxos_ray.machines.actors.schema.erasure_rows import (
     ERASED_NOTE,
     RESULT_ERASED,

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.host.turns.turn_kinds import CALLS
+from paxos_ray.durable.host.turns.turn_results import CALLS
 
 MAX_RUNNING: Final = 1_000
 """The maximum number of concurrently running methods on one host, excluding the reserves."""

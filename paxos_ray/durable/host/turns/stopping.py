@@ -22,8 +22,7 @@ from paxos_ray.durable.data.protocol import (
 from paxos_ray.durable.host.placeholders import is_placeholder
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.host.turns.failures import failure
-from paxos_ray.durable.host.turns.turn_kinds import CALLS
-from paxos_ray.durable.host.turns.turn_results import Outcome
+from paxos_ray.durable.host.turns.turn_results import CALLS, Outcome
 from paxos_ray.durable.host.turns.turns import Turns
 from paxos_ray.machines.errors import TurnCancelled
 

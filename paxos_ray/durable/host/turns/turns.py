@@ -58,8 +58,7 @@ from paxos_ray.durable.host.turns.nested_calls import NestedCalls
 from paxos_ray.durable.host.turns.outcomes import RESUME, OutcomeRecorder
 from paxos_ray.durable.host.turns.scheduler import Scheduler
 from paxos_ray.durable.host.turns.suspicious_turns import SuspiciousTurns
-from paxos_ray.durable.host.turns.turn_kinds import CALLS, STARTS, TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome
+from paxos_ray.durable.host.turns.turn_results import CALLS, STARTS, Outcome, TurnKind
 from paxos_ray.durable.host.turns.waits import Wait
 from paxos_ray.machines.actors.schema.idle_rows import keep_ms_of
 from paxos_ray.machines.actors.schema.rows import CREATIONS, HANDLED, AttemptRow

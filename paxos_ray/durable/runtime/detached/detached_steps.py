@@ -30,8 +30,8 @@ from paxos_ray.durable.runtime.steps.callee_waits import (
     Advise,
     await_callees,
     read_detached_callees,
+    recheck_overdue,
 )
-from paxos_ray.durable.runtime.steps.open_callees import recheck_overdue
 from paxos_ray.durable.workflows.diagnostics.other_islands import warn_of_overtaking
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.processes import Process

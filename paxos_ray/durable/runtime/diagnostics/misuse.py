@@ -11,7 +11,7 @@ from typing import Any, Final
 from paxos_ray.durable.code.ray_handles import OWN_HANDLE_ADVICE, is_ray_handle
 from paxos_ray.durable.data.protocol import encode_failure
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.handles.recipients import GENERATOR_ADVICE
+from paxos_ray.handles.sending import GENERATOR_ADVICE
 from paxos_ray.machines.classes.call_shapes import is_generator
 from paxos_ray.machines.errors import InvalidArguments, OperationFailed, format_error
 from paxos_ray.machines.replies import Reply

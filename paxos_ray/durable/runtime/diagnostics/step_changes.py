@@ -6,12 +6,27 @@ a retry runs the step again with the same idempotency keys, as it would after a 
 """
 
 import threading
-from collections.abc import Callable, Container, Iterable
+from collections import deque
+from collections.abc import Callable, Container, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import is_dataclass
+from enum import Enum, auto
+from functools import cached_property, partial
 from itertools import islice
-from types import FunctionType
-from typing import Any, Final
+from operator import is_
+from types import (
+    BuiltinMethodType,
+    CellType,
+    FunctionType,
+    MethodType,
+    MethodWrapperType,
+    SimpleNamespace,
+)
+from typing import Any, Final, NamedTuple
 
-from paxos_ray.durable.runtime.diagnostics.snapshots import Place, Role, Snapshot
+from paxos_ray.durable.collections.base import DurableCollection
+from paxos_ray.durable.collections.owner import touched_items
+from paxos_ray.durable.transient import transient
 from paxos_ray.durable.workflows.diagnostics.identity_hints import describe_steps
 from paxos_ray.durable.workflows.journal import (
     ERROR,
@@ -21,15 +36,236 @@ from paxos_ray.durable.workflows.journal import (
     Version,
     parse_seed,
 )
+from paxos_ray.durable.workflows.replay.step_identity import digest_of
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.errors import format_error
-from paxos_ray.machines.values.scalar_types import ATOMS
+from paxos_ray.machines.user_code.database_rows import is_model
+from paxos_ray.machines.user_code.user_modules import is_user_module
+from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED
 from paxos_ray.wire.errors import NotDeterministic
 
 # Watching a call takes a read in each activation. Beyond these limits, it is cheaper to find out
 # once whether the call reaches the actor.
 _MAX_CALLS: Final = 16
 _MAX_CALL_SIZE: Final = 200
+
+_ARRAY_PACKAGES: Final = "array", "numpy", "pandas"
+_BY_VALUE: Final = ATOMS | EXTENDED
+
+
+class Role(Enum):
+    """How a workflow method holds an object."""
+
+    STATE = auto()  # it is stored with the actor
+    ARGUMENT = auto()  # it is data that was passed to a step
+    VARIABLE = auto()  # a step's function captured it
+    OTHER = auto()  # it belongs to an object that may change, such as a client
+
+
+class Place(NamedTuple):
+    """Where an object was found. `name` describes that to the user."""
+
+    role: Role
+    name: str = ""
+
+
+_OTHER: Final = Place(Role.OTHER)
+
+
+class Snapshot:
+    """Finds the mutable objects that a value refers to, and detects changes to them.
+
+    A snapshot looks into built-in containers, arrays, functions and instances of the user's
+    classes. Other objects, such as a library's clients, are opaque.
+
+    The contents of mutable objects. Other threads may change them while they are read.
+
+    Args:
+        actor_class: The class of the run's actor. Its package counts as the user's code.
+    """
+
+    def __init__(self, actor_class: type) -> None:
+        self._actor_class = actor_class
+        self._unstored: dict[type, set[str] | None] = {}
+        self._visited: dict[int, Any] = {}
+        self._contents: dict[int, list[Any]] = {}
+        self.places: dict[int, Place] = {}
+        """The place of each mutable object, by ID."""
+        self.actors: list[Any] = []
+        """The instances of the actor's class that calls refer to. `add_actor` looks into one."""
+        self.has_array = False
+        """Whether a call refers to an array. It may be a view of the actor's, and is not read."""
+
+    @property
+    def size(self) -> int:
+        """The number of references that the objects contain."""
+        return sum(map(len, self._contents.values()))
+
+    def add_call(self, call: Any, step_name: str) -> None:
+        """Add everything that a step's function and arguments refer to."""
+        with suppress(Exception):  # an odd class must not pause a run
+            argument = Place(Role.ARGUMENT, f"an argument of {step_name}")
+            self._add((*call.args, *call.keywords.values()), argument)
+            self._add(call.func, _OTHER)
+
+    def add_actor(self, actor: Any) -> None:
+        """Add an actor's state, including the items of its collections that the run has used."""
+        self._visited[id(actor)] = actor
+        self._remember(actor, Place(Role.STATE, "self"))
+        with suppress(Exception):  # an odd class must not pause a run
+            for name, value in self._attributes(actor).items():
+                self._add(value, Place(Role.STATE, f"self.{name}"))
+
+    def changes(self) -> Iterator[tuple[int, Place]]:
+        """Yield the ID and place of each object that has changed since it was added."""
+        for key, before in self._contents.items():
+            value = self._visited[key]
+            after = self._read(value)
+            if after is None or _is_same(before, after):
+                continue
+            place = self.places[key]
+            if place.name == "self":
+                place = place._replace(name=f"self.{_changed_name(before, after)}")
+            yield key, place
+
+    def _add(self, root: Any, place: Place) -> None:
+        pending = [(root, place)]
+        while pending:
+            value, place = pending.pop()
+            kind = type(value)
+            if kind in _BY_VALUE or id(value) in self._visited:
+                continue
+            self._visited[id(value)] = value
+            is_state = place.role is Role.STATE
+            parts: Any = ()
+            if kind is list or kind is dict:
+                parts = self._remember(value, place)
+            elif issubclass(kind, tuple | frozenset):
+                parts = value
+            elif kind in (MethodType, BuiltinMethodType, MethodWrapperType):
+                parts = value.__self__, getattr(value, "__func__", None)
+            elif kind is partial:
+                parts = value.func, *value.args, *value.keywords.values()
+            elif is_state and DurableCollection in kind.__mro__:
+                parts = touched_items(value)
+            elif kind is FunctionType:
+                pending += () if is_state else _captured_by(value)
+            elif issubclass(kind, self._actor_class) and not is_state:
+                self.actors.append(value)
+            elif _is_array(kind) and not is_state:
+                self.has_array = True
+            else:
+                parts = self._remember(value, place if is_state or _is_data(kind) else _OTHER)
+            if not _BY_VALUE.issuperset(map(type, parts)):
+                inner = place if is_state or _is_data(kind) else _OTHER
+                pending += ((part, inner) for part in parts)
+
+    def _remember(self, value: Any, place: Place) -> list[Any]:
+        if (content := self._read(value)) is None:
+            return []
+        self._contents[id(value)] = content
+        self.places[id(value)] = place
+        return content
+
+    def _read(self, value: Any) -> list[Any] | None:
+        """Return the objects that a value directly contains, or None if it is opaque."""
+        kind = type(value)
+        if kind is list or kind is deque:
+            return list(value)
+        if kind is dict:
+            return _flattened(value.copy())
+        with suppress(Exception):  # user code can raise anything, and a cell may be empty
+            if kind is CellType:
+                return [value.cell_contents]
+            if kind is bytearray or _is_array(kind):
+                return [digest_of(value, Version.NAMED_FIELDS)]
+            content = None if self._unstored_names(kind) is None else self._attributes(value)
+            parts = [] if content is None else _flattened(content)
+            if issubclass(kind, dict):
+                return parts + _flattened(dict(value))
+            if issubclass(kind, set):
+                return parts + sorted(value, key=id)
+            if issubclass(kind, list | deque):
+                return parts + list(value)
+            return None if content is None else parts
+        return None
+
+    def _attributes(self, value: Any) -> dict[str, Any]:
+        """Return the attributes that are stored with an object, excluding caches."""
+        kind = type(value)
+        state: Any = object.__getstate__(value)
+        in_dict, in_slots = state if type(state) is tuple else (state, None)
+        attributes = dict(in_dict or {}) | (in_slots or {})
+        if type(kind.__getstate__) is FunctionType and self._is_users(kind.__getstate__):
+            kept = value.__getstate__()
+            kept = kept if isinstance(kept, dict) else {}
+            # A class often stores None in place of a connection.
+            attributes = {n: v for n, v in attributes.items() if v is not None and kept.get(n) is v}
+        for name in self._unstored_names(kind) or ():
+            attributes.pop(name, None)
+        return attributes
+
+    def _unstored_names(self, kind: type) -> set[str] | None:
+        """Return the attributes that instances create on demand, or None if they are opaque."""
+        if kind not in self._unstored:
+            self._unstored[kind] = None
+            is_plain = not (
+                issubclass(kind, type | Enum)
+                or is_model(kind)  # a row loads its columns on demand
+                or type(kind.__reduce__) is FunctionType
+            )
+            is_open = kind is SimpleNamespace or (self._is_users(kind) and is_plain)
+            if is_open or issubclass(kind, self._actor_class):
+                members = (each for base in kind.__mro__ for each in vars(base).copy().items())
+                lazy = cached_property, transient
+                self._unstored[kind] = {name for name, it in members if type(it) in lazy}
+        return self._unstored[kind]
+
+    def _is_users(self, definition: Any) -> bool:
+        module = str(definition.__module__)
+        package = self._actor_class.__module__.partition(".")[0]
+        return is_user_module(module) or module.partition(".")[0] == package != "paxos_ray"
+
+
+def _captured_by(function: FunctionType) -> Iterator[tuple[Any, Place]]:
+    """Yield an inner function's variables. A decorator's, such as its cache, may change."""
+    if "<" in function.__qualname__:
+        cells = function.__closure__ or ()
+        for name, cell in zip(function.__code__.co_freevars, cells, strict=True):
+            yield cell, Place(Role.VARIABLE, f"the variable `{name}`")
+        yield (function.__defaults__, function.__kwdefaults__), _OTHER
+
+
+def _is_array(kind: type) -> bool:
+    return str(kind.__module__).partition(".")[0] in _ARRAY_PACKAGES and hasattr(kind, "__len__")
+
+
+def _is_data(kind: type) -> bool:
+    containers = list, tuple, dict, set, frozenset, deque, bytearray, CellType
+    return issubclass(kind, containers) or is_dataclass(kind)
+
+
+def _flattened(mapping: dict[Any, Any]) -> list[Any]:
+    return [*mapping, *mapping.values()]
+
+
+def _is_same(before: list[Any], after: list[Any]) -> bool:
+    if len(before) != len(after):
+        return False
+    return all(map(is_, before, after)) or all(map(_is_same_value, before, after))
+
+
+def _is_same_value(one: Any, other: Any) -> bool:
+    return one is other or (type(one) is type(other) and type(one) in _BY_VALUE and one == other)
+
+
+def _changed_name(*contents: list[Any]) -> str:
+    """Return the name of an attribute that differs between two contents of an object."""
+    before, after = (
+        dict(zip(each[: len(each) // 2], each[len(each) // 2 :], strict=False)) for each in contents
+    )
+    names = (n for n in before | after if not _is_same_value(before.get(n, ...), after.get(n, ...)))
+    return str(next(names, "__dict__"))
 
 
 def may_share(attempt: Attempt) -> bool:

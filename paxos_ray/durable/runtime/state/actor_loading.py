@@ -27,8 +27,7 @@ from paxos_ray.durable.context import ActorContext, ActorGroup
 from paxos_ray.durable.data.buffer_index import BUFFERS, split_index
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.host.slots import Actor, Turn
-from paxos_ray.durable.host.turns.turn_kinds import TurnKind
-from paxos_ray.durable.host.turns.turn_results import Outcome
+from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.durable.runtime.actor_loops import ActorLoops
 from paxos_ray.durable.runtime.event_loops import discard
 from paxos_ray.durable.runtime.hooks import call_within

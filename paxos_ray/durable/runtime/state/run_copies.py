@@ -13,8 +13,7 @@ from typing import Any, Final
 
 from paxos_ray.durable.code.import_guard import import_guard
 from paxos_ray.durable.collections.base import DurableCollection
-from paxos_ray.durable.collections.copying import CollectionCopier
-from paxos_ray.durable.collections.owner import current_collections
+from paxos_ray.durable.collections.owner import CollectionCopier, current_collections
 from paxos_ray.durable.data.protocol import NO_RESULT
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.turns.failures import failure

@@ -18,8 +18,7 @@ from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.data.protocol import ActorName, Awaited
 from paxos_ray.durable.runtime.circles import HostFinder, is_waiting_for
-from paxos_ray.durable.runtime.steps.callee_waits import Advise, flush_request
-from paxos_ray.durable.runtime.steps.open_callees import GONE, open_run
+from paxos_ray.durable.runtime.steps.callee_waits import GONE, Advise, flush_request, open_run
 from paxos_ray.durable.workflows.client.request_names import has_steps_in
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, query_of
@@ -38,7 +37,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRecord,
 )
 from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptRecord, Callee
-from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
+from paxos_ray.machines.standard.base import PAGE_ENTRIES
 from paxos_ray.retry import Backoff
 from paxos_ray.wire.errors import UpgradeNeeded
 from paxos_ray.wire.requests import ReportWaits

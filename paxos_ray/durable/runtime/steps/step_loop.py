@@ -13,9 +13,9 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.host.steps.step_threads import MAX_STEP_THREADS
-from paxos_ray.durable.runtime.django_connections import LoopThreads
 from paxos_ray.durable.runtime.event_loops import discard, new_loop
-from paxos_ray.durable.runtime.ray_parent import outlasting_ray
+from paxos_ray.durable.runtime.hooks import LoopThreads
+from paxos_ray.durable.runtime.workers import outlasting_ray
 from paxos_ray.durable.workflow_contexts.handled_errors import call_for_handler
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.system import real_time

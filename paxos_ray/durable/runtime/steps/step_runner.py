@@ -30,18 +30,18 @@ from typing import Any, Final, cast
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.client.repeats import Repeat, repeats
+from paxos_ray.client.steps import Repeat, repeats
 from paxos_ray.client.waiting_writes import CHECK_INTERVAL_S
 from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.code.import_guard import import_guard
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.runtime.diagnostics.kept_grants import warn_of_kept_grants
-from paxos_ray.durable.runtime.django_connections import (
+from paxos_ray.durable.runtime.hooks import (
     DJANGO,
+    call_within,
     close_old_connections,
 )
-from paxos_ray.durable.runtime.hooks import call_within
 from paxos_ray.durable.runtime.program_stop import stop_of
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_values import StepValues

@@ -18,7 +18,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.durable.handles import ActorMethod
 from paxos_ray.durable.runtime.actor_loops import process_loop
-from paxos_ray.durable.runtime.django_connections import (
+from paxos_ray.durable.runtime.hooks import (
     DJANGO,
     async_connections,
 )

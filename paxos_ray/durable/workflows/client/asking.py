@@ -17,8 +17,8 @@ from paxos_ray.client.home import HomeClientScope
 from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.program_end import result_of
-from paxos_ray.client.repeats import warn_of_repeat
 from paxos_ray.client.response import Response
+from paxos_ray.client.steps import warn_of_repeat
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.context_base import CallingStep, calling_step
 from paxos_ray.durable.calling.dependency import Dependency

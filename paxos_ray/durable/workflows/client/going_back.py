@@ -31,7 +31,7 @@ from paxos_ray.machines.actors.schema.keys import decode_key, encode_key
 from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
 from paxos_ray.machines.errors import WrongRunState
-from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
+from paxos_ray.machines.standard.base import PAGE_ENTRIES
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import (

@@ -10,7 +10,7 @@ from paxos_ray.machines.actors.schema.dependency_rows import OBSTACLES, RunDepen
 from paxos_ray.machines.actors.schema.family_rows import FamilyPage
 from paxos_ray.machines.actors.schema.rows import Plain, fields_of, parser_of
 from paxos_ray.machines.actors.schema.run_rows import RunRecord
-from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
+from paxos_ray.machines.standard.base import PAGE_ENTRIES
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 

@@ -24,9 +24,8 @@ from paxos_ray.client import program_waits
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.outages import timed_out
-from paxos_ray.client.repeats import warn_of_repeat
 from paxos_ray.client.response import Response
-from paxos_ray.client.steps import is_in_step, task_origin
+from paxos_ray.client.steps import is_in_step, task_origin, warn_of_repeat
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.context_base import calling_context, calling_step
 from paxos_ray.durable.calling.dependency import Dependency
@@ -49,7 +48,7 @@ from paxos_ray.durable.workflows.reports import (
 )
 from paxos_ray.handles.idempotency import IdempotencyKey, digest_level
 from paxos_ray.handles.sending import Message, send_with_turn
-from paxos_ray.machines.actors.calls import Change, Store, change_of, query_of
+from paxos_ray.machines.actors.calls import Change, Store, change_of, query_of, recipient_of
 from paxos_ray.machines.actors.schema.answers import LoadedActor
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.rows import Plain, parser_of, plain_row
@@ -66,7 +65,6 @@ from paxos_ray.machines.actors.schema.run_rows import (
     topic,
 )
 from paxos_ray.machines.actors.schema.step_rows import Callee
-from paxos_ray.machines.actors.starts import recipient_of
 from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import Operation

@@ -16,7 +16,7 @@ from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.rows import fields_of, parser_of
 from paxos_ray.machines.actors.schema.run_rows import STATES, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
-from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
+from paxos_ray.machines.standard.base import PAGE_ENTRIES
 from paxos_ray.machines.values.checks import native, text
 from paxos_ray.wire.errors import InvalidArgument
 

@@ -9,9 +9,8 @@ from zlib import crc32
 
 from paxos_ray.durable.workflows.diagnostics.identity_hints import describe_argument
 from paxos_ray.durable.workflows.journal import CHANGING
-from paxos_ray.durable.workflows.replay.earlier_pythons import on_earlier_pythons
 from paxos_ray.durable.workflows.replay.field_digests import ARRAYS, AdvisoryDigest, FieldReader
-from paxos_ray.durable.workflows.replay.step_identity import arguments_of
+from paxos_ray.durable.workflows.replay.step_identity import arguments_of, on_earlier_pythons
 from paxos_ray.handles.sending import Call
 
 _CHECKSUM: Final = struct.Struct(">I")

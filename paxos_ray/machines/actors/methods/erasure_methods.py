@@ -14,7 +14,7 @@ that, even a query creates a new actor. The new actor is kept unless it has a ru
 from collections.abc import Iterable
 
 from paxos_ray.machines.actors.methods.base import StoreBase
-from paxos_ray.machines.actors.runs.wall_clock import wall_ms
+from paxos_ray.machines.actors.runs.island_services import wall_ms
 from paxos_ray.machines.actors.schema.cron_rows import TimerName
 from paxos_ray.machines.actors.schema.erasure_rows import (
     CURSOR,

@@ -3,7 +3,7 @@
 from typing import Final
 
 from paxos_ray.machines.actors.methods.base import StoreBase
-from paxos_ray.machines.actors.runs.wall_clock import wall_ms
+from paxos_ray.machines.actors.runs.island_services import wall_ms
 from paxos_ray.machines.actors.schema.limit_rows import PROCESSES
 from paxos_ray.machines.actors.schema.rows import Plain, fields_of, parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import FINAL
@@ -18,9 +18,8 @@ from paxos_ray.machines.actors.schema.step_rows import (
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
-from paxos_ray.machines.standard.base import first
+from paxos_ray.machines.standard.base import PAGE_ENTRIES, first
 from paxos_ray.machines.standard.method_spec import change, query, since
-from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.argument_kinds import (
     BYTES,
     NATURAL,

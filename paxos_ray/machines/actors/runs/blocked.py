@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Final
 
+from paxos_ray.machines.actors.runs.island_services import wall_ms
 from paxos_ray.machines.actors.runs.transitions import RunTransitions
-from paxos_ray.machines.actors.runs.wall_clock import wall_ms
 from paxos_ray.machines.actors.schema.family_rows import PlaceOwner
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
 from paxos_ray.machines.actors.schema.run_rows import (

@@ -4,8 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Protocol
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.actors.runs.large_replies import LargeReplies
-from paxos_ray.machines.actors.runs.values import RunValues
+from paxos_ray.machines.actors.runs.values import LargeReplies, RunValues
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
 from paxos_ray.machines.actors.schema.family_rows import ParentId
 from paxos_ray.machines.actors.schema.turn_keys import Anchor, SpentRow, TurnKeyAnswer
@@ -128,3 +127,12 @@ class IslandServices(Protocol):
 
     def release(self, context: Context, holder: str, kept: Sequence[str] = ()) -> None:
         """Release a holder's keys and runs, except for the run IDs in `kept`."""
+
+
+def wall_ms(context: Context) -> int:
+    """Return the wall-clock time according to the log.
+
+    The clock that the store uses to timestamp runs and attempts.
+    """
+    offset_ms, _ = context.clock or (0, b"")
+    return context.stamp + offset_ms

@@ -25,7 +25,7 @@ _TRIVIAL_REPLY_BYTES = 4  # a pickled None or bool
 
 
 class ReplyValues(Protocol):
-    """Retains the values of large replies. `runs.large_replies` documents the members."""
+    """Retains the values of large replies. `runs.values` documents the members."""
 
     # ruff: noqa: D102
     placeholder: bytes

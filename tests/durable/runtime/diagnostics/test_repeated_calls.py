@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from paxos_ray import context, step, workflow
-from paxos_ray.client.repeats import repeats
+from paxos_ray.client.steps import repeats
 from tests.durable import outside
 from tests.support.soon import SOON_S, until
 

@@ -3,7 +3,7 @@
 import pytest
 
 import paxos_ray
-from paxos_ray.durable.runtime.state import limits
+from paxos_ray.durable.runtime.state import storing
 from paxos_ray.durable.workflows import reports
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.replica import idempotency
@@ -358,7 +358,7 @@ def test_new_code_that_polls_pauses_a_run(deploy, start, monkeypatch):
 
 def test_a_run_stores_more_changes_than_a_turn_may(island, deploy, monkeypatch):
     """All its changes come with its last turn, so it cannot spread them over several."""
-    monkeypatch.setattr(limits, "CHANGE_BYTES", 100_000)
+    monkeypatch.setattr(storing, "CHANGE_BYTES", 100_000)
     orders = deploy("""
         if x == "fill":
             self.results = paxos_ray.DurableDict({"kept": b"1", "removed": b"2", 0: b"replaced"})
