@@ -122,6 +122,9 @@ def stand_in(*fields: Any) -> type:
     return cls
 
 
+stand_in.__module__ = "paxos_ray.machines.pickling.outlines"  # as in `OUTLINE_START`
+
+
 def _pack(outline: _Outline) -> bytes:
     arguments = pickle.dumps(tuple(outline), _PROTOCOL, fix_imports=False).removesuffix(pickle.STOP)
     return OUTLINE_START + arguments + pickle.REDUCE + pickle.STOP

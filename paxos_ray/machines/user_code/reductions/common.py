@@ -18,10 +18,7 @@ from functools import lru_cache
 from types import FunctionType, GetSetDescriptorType, MemberDescriptorType
 from typing import Any
 
-from paxos_ray.machines.user_code.applications import key_of as key_of
 from paxos_ray.machines.user_code.bytecode import CACHED
-from paxos_ray.machines.user_code.layouts import CLASS_MAKERS as CLASS_MAKERS
-from paxos_ray.machines.user_code.loader import load_class as load_class
 from paxos_ray.machines.user_code.user_modules import is_user_module
 
 _BASES = (int, float, str, bytes, tuple)
