@@ -1,9 +1,9 @@
 """Detects constants and code that could let a method modify its class unnoticed.
 
 Such a change makes citizens diverge, because new citizens do not have it. To at least keep it from
-affecting other objects, a class with a blind spot is not shared (see `class_cache`). These checks
-err on the side of not sharing. They cover the class's own code, but not functions that arrive
-later, such as `migrate`.
+affecting other objects, a class with a blind spot is not shared (see `deployed_class`). These
+checks err on the side of not sharing. They cover the class's own code, but not functions that
+arrive later, such as `migrate`.
 """
 
 import sys

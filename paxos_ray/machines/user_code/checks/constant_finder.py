@@ -1,6 +1,6 @@
 """Finds a class's mutable constants and determines how to compare and restore them.
 
-See `constant_guard`.
+See `ConstantGuard`.
 """
 
 from collections import deque

@@ -130,7 +130,7 @@ class ClassGuard:
 
 
 class _Watch:
-    """Detects changes to `constants`. See `constant_guard` for the cost."""
+    """Detects changes to `constants`. See `ConstantGuard` for the cost."""
 
     def _watch(self, constants: list[Constant]) -> None:
         self.constants = []
