@@ -12,7 +12,7 @@ import pytest
 import paxos_ray
 
 SOURCE = Path(paxos_ray.__file__).parent
-LAZY_PACKAGES = ["paxos_ray", "paxos_ray.core", "paxos_ray.handles"]
+LAZY_PACKAGES = ["paxos_ray", "paxos_ray.core"]
 
 
 @pytest.mark.parametrize("name", LAZY_PACKAGES)

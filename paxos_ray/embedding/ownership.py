@@ -24,7 +24,7 @@ from paxos_ray.embedding.command_calls import MAKE_WAY
 from paxos_ray.embedding.owner_record import Owner, read_owner, this_process, write_owner
 from paxos_ray.embedding.unfit_processes import imports_main_again
 from paxos_ray.retry import Deadline
-from paxos_ray.storage.directory import LOCK
+from paxos_ray.storage.directory import LOCK, is_at
 from paxos_ray.storage.locations import make_directory
 from paxos_ray.storage.owner import LEAVING_TIMEOUT_S, OWNER
 from paxos_ray.system.files import lock_from
@@ -166,7 +166,7 @@ class Ownership:
             return False
         with suppress(BlockingIOError, PermissionError):
             lock(file)
-            if _is_at(file, path):
+            if is_at(file, path):
                 return True
         os.close(self._files.pop())
         return False
@@ -206,7 +206,7 @@ def _renew_claim(directory: Path, claim: int | None) -> int:
 
     `claim` is the descriptor from the previous call.
     """
-    if claim is None or not _is_at(claim, directory):
+    if claim is None or not is_at(claim, directory):
         make_directory(directory)
         outdated, claim = claim, os.open(directory, os.O_RDONLY)
         if outdated is not None:
@@ -218,13 +218,6 @@ def _renew_claim(directory: Path, claim: int | None) -> int:
 
 def _lock_whole(file: int) -> None:
     fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-
-
-def _is_at(file: int, path: Path) -> bool:
-    try:
-        return os.path.samestat(os.fstat(file), path.stat())
-    except FileNotFoundError:
-        return False
 
 
 def _ask_reloader_to_stop(address: owner_socket.Address | None) -> bool:

@@ -25,19 +25,15 @@ class Machine(Protocol):
         unchanged, so validate before modifying anything. Its message must not contain
         process-specific details, such as memory addresses.
         """
-        ...
 
     def query(self, method: str, arguments: tuple[Any, ...]) -> Any:
         """Return a result without modifying the state. Errors work as in `apply`."""
-        ...
 
     def snapshot(self) -> Any:
         """Return a copy of the entire state. Must be fast."""
-        ...
 
     def restore(self, snapshot: Any) -> None:
         """Load the state from `snapshot`, or raise `InvalidSnapshot` and change nothing."""
-        ...
 
 
 class Change(NamedTuple):
@@ -68,14 +64,12 @@ class Listener(Protocol):
 
     def session_ended(self, session: Position, context: Context) -> None:
         """Handle the end of a session, before applying the entry whose stamp ends it."""
-        ...
 
     def governed(self, news: str, told: tuple[Any, ...], context: Context) -> None:
         """Handle one event from `Change.news` for a new government.
 
         `news` is the hook name, and `told` is its arguments.
         """
-        ...
 
 
 class Alarmed(Protocol):
@@ -86,7 +80,6 @@ class Alarmed(Protocol):
 
         The value may change only through calls to this machine.
         """
-        ...
 
     def tick(self, context: Context) -> None:
         """Do the work that is due.
@@ -94,4 +87,3 @@ class Alarmed(Protocol):
         Before applying an entry whose stamp is at least `due()`, the replica calls this until
         nothing is due.
         """
-        ...

@@ -3,6 +3,8 @@
 import time
 from collections.abc import Generator
 
+from paxos_ray.machines.values.digest import run_steps
+
 STEP_S = 0.002
 """How long background work runs between pauses."""
 
@@ -24,11 +26,4 @@ class Pacer:
 
 def with_pauses[T](steps: Generator[None, None, T], share: float) -> T:
     """Run the generator `steps` to completion with a `Pacer` and return its result."""
-    pause = Pacer(share)
-    while True:
-        try:
-            next(steps)
-        except StopIteration as done:
-            value: T = done.value
-            return value
-        pause()
+    return run_steps(steps, Pacer(share))

@@ -69,7 +69,7 @@ def claim_directory(directory: Path, republic: str) -> None:
         while True:
             make_directory(directory)
             file = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT, 0o600)
-            if _try_lock_island(file, own_byte) and _is_at(file, directory / LOCK):
+            if _try_lock_island(file, own_byte) and is_at(file, directory / LOCK):
                 with contextlib.suppress(OSError):  # a citizen can start on a full disk
                     (directory / STORED).touch(0o600)
                 return
@@ -106,7 +106,7 @@ def _try_lock_island(file: int, own_byte: int) -> bool:
     return True
 
 
-def _is_at(file: int, path: Path) -> bool:
+def is_at(file: int, path: Path) -> bool:
     """Return whether `path` still refers to this open file."""
     try:
         return os.path.samestat(os.fstat(file), path.stat())
@@ -128,7 +128,7 @@ def delete_lock(directory: str) -> None:
             if deadline.expired:
                 return
             time.sleep(_RETRY_DELAY_S)
-        if _is_at(file.fileno(), path):
+        if is_at(file.fileno(), path):
             Path(directory, STORED).unlink(missing_ok=True)
             delete_ignore_file(Path(directory))
             path.unlink()

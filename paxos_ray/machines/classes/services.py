@@ -25,11 +25,9 @@ class ObjectProcess(Protocol):
 
     def run(self, record: CallRecord) -> CallOutcome:
         """Call a method or a hook."""
-        ...
 
     def ask(self, method: str, payload: bytes, reading: Reading) -> Reply:
         """Call a query."""
-        ...
 
     def upgrade(self, successor: tuple[Any, ...], record: CallRecord) -> tuple[CallOutcome, bytes]:
         """Transfer the state to an object of a new class, described by a `Successor`.
@@ -37,7 +35,6 @@ class ObjectProcess(Protocol):
         `record` carries the log position. Returns the outcome and the new checkpoint. On failure,
         the old object keeps running.
         """
-        ...
 
     def start_checkpoint(self) -> Callable[[], bytes]:
         """Start checkpointing the current state while the object keeps serving calls.
@@ -45,11 +42,9 @@ class ObjectProcess(Protocol):
         Returns a function that any thread can call to wait for the checkpoint. Both this method and
         that function can raise `CannotSnapshot`.
         """
-        ...
 
     def start_digest(self) -> Callable[[], bytes]:
         """Start computing the current state's digest. Works like `start_checkpoint`."""
-        ...
 
 
 @dataclass(slots=True)

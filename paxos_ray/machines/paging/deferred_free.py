@@ -15,7 +15,6 @@ class Large(Protocol):
 
     def let_go(self) -> bool:
         """Free one piece and return False if there was nothing left."""
-        ...
 
 
 def release(large: Large) -> None:

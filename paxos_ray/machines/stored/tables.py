@@ -13,6 +13,7 @@ from paxos_ray.machines.stored.changes import Changes
 from paxos_ray.machines.stored.file import StateFile, Transaction
 from paxos_ray.machines.stored.file_rows import Checked, FileRows, Totals
 from paxos_ray.machines.stored.rows import RowCache, StoredRows
+from paxos_ray.machines.values.digest import run_steps
 from paxos_ray.machines.values.plain_pickle import dumps, loads
 
 TableName = tuple[str, ...]
@@ -94,7 +95,7 @@ class StoredTables:
             self._tables[name] = StoredRows(FileRows(self._file, number), in_file, self.cache)
             changes = [Changes().load(each) for each in layers]
             if self.has_lost_rows:
-                count = _run(self._applying(self._tables[name], changes, None), bool).rows
+                count = run_steps(self._applying(self._tables[name], changes, None)).rows
             self._tables[name].restore_pending(changes, count)
             self.cache.changed_bytes += sum(len(part) for each in layers for part in each)
         self.is_in_file = True
@@ -158,7 +159,7 @@ class StoredTables:
             with self._file.transaction() as transaction:
                 for name, (rows, changes) in checkpoint.tables.items():
                     own = checked if checked and checked.number == rows.in_file.number else None
-                    after = _run(self._applying(rows, changes, transaction, own), on_step)
+                    after = run_steps(self._applying(rows, changes, transaction, own), on_step)
                     if after.rows:
                         totals[rows.in_file.number] = after
                         listed.append((name, rows.in_file.number, *after))
@@ -250,13 +251,3 @@ class StoredTables:
             if self._tables.get(name) is rows and found != self._totals.get(number, Totals()):
                 return [name]
         return []
-
-
-def _run(steps: Generator[None, None, Totals], on_step: Callable[[], object]) -> Totals:
-    while True:
-        try:
-            next(steps)
-        except StopIteration as done:
-            totals: Totals = done.value
-            return totals
-        on_step()
