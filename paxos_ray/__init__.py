@@ -76,9 +76,9 @@ if TYPE_CHECKING:  # `lazy.export` reads these imports
     from paxos_ray.durable.tenant_key import TenantKey as TenantKey
     from paxos_ray.durable.transient import transient as transient
     from paxos_ray.durable.typed_methods import typed_method as typed_method
-    from paxos_ray.durable.workflow_contexts import RunContext as RunContext
-    from paxos_ray.durable.workflow_contexts import StepContext as StepContext
     from paxos_ray.durable.workflow_contexts.request import RunRequest as RunRequest
+    from paxos_ray.durable.workflow_contexts.run import RunContext as RunContext
+    from paxos_ray.durable.workflow_contexts.step import StepContext as StepContext
     from paxos_ray.durable.workflows.api import StepCaller as StepCaller
     from paxos_ray.durable.workflows.api import step as step
     from paxos_ray.durable.workflows.api import workflow as workflow

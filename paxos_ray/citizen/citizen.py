@@ -12,10 +12,9 @@ Everything else is handled by the citizen's components, which share a `CitizenSt
 
 import time
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from paxos_ray.citizen.archive_duty import start_archiver
-from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.catch_up import CATCHING_UP, CatchUp
 from paxos_ray.citizen.clock import WallClock
 from paxos_ray.citizen.event_copy import EventCopy
@@ -46,6 +45,9 @@ from paxos_ray.wire.messages import Bundle, CallResult, RelayedCall, TurnResult
 from paxos_ray.wire.reports import Identity, InitialState, InstallProgress
 from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import NO_SECRET, Credentials
+
+if TYPE_CHECKING:
+    from paxos_ray.citizen.archiver import Archiver
 
 ABANDONED_AFTER_MS = 20
 """A pulse with no replies after this long is also given to another coordinator that asks."""

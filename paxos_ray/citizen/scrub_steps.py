@@ -7,11 +7,14 @@ write-ahead logs. Deletions use small transactions, so that writes continue in b
 
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING
 
-from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.core import Position
+
+if TYPE_CHECKING:
+    from paxos_ray.citizen.archiver import Archiver
 
 COPY_IDLE_S = 60.0
 """A scrub waits for an outgoing copy of the state file until the copy has been idle this long.

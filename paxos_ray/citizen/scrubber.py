@@ -13,9 +13,8 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
 from sys import maxsize
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.event_copy import EventCopy
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.scrub_steps import Blocked, FileScrub, Superseded
@@ -35,6 +34,9 @@ from paxos_ray.storage.scrub_record import ScrubRecord, read_record, write_recor
 from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import PaxosError, StorageError
 from paxos_ray.wire.reports import CitizenReport
+
+if TYPE_CHECKING:
+    from paxos_ray.citizen.archiver import Archiver
 
 DELAY_S = 90.0
 """The delay between an erasure and its scrub.

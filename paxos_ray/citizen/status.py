@@ -8,9 +8,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.event_copy import EventCopy
 from paxos_ray.citizen.kept_level import kept_level, offered_level
 from paxos_ray.citizen.pace import PaceMeter
@@ -29,6 +28,9 @@ from paxos_ray.system.resources import free_memory_bytes, resident_bytes
 from paxos_ray.wire.reports import CitizenReport, InstallProgress, Introduction
 from paxos_ray.wire.settings import TargetSize
 from paxos_ray.wire.version import __version__
+
+if TYPE_CHECKING:
+    from paxos_ray.citizen.archiver import Archiver
 
 STUCK_AFTER_S = 5.0
 """A method that has run for this many seconds is reported."""

@@ -15,6 +15,9 @@ from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import Content, digest_of
 
+PATIENCE_S = 10.0
+"""How long a reader waits for a citizen that has the value, in seconds."""
+
 PIECES_AHEAD = 4
 """How many pieces a citizen may lag behind, and how many are prefetched."""
 

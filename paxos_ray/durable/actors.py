@@ -34,10 +34,6 @@ from paxos_ray.durable.handles import ActorHandle, ActorMethod
 from paxos_ray.durable.inspection import ActorInspection, inspection_of
 from paxos_ray.durable.limits import check_name
 from paxos_ray.durable.status import ActorsStatus, status_of
-from paxos_ray.durable.workflows.client import search
-from paxos_ray.durable.workflows.moves import RunMove, move
-from paxos_ray.durable.workflows.reports import RunStatus
-from paxos_ray.durable.workflows.run import Run
 from paxos_ray.handles.idempotency import method_keys
 from paxos_ray.handles.messages import TIMEOUT_S, Messages
 from paxos_ray.machines.actors.calls import Store, change_of, query_of
@@ -60,6 +56,9 @@ from paxos_ray.wire.requests import ReportActivity
 
 if TYPE_CHECKING:
     from paxos_ray.durable.creation import Create
+    from paxos_ray.durable.workflows.moves import RunMove
+    from paxos_ray.durable.workflows.reports import RunStatus
+    from paxos_ray.durable.workflows.run import Run
 
 
 PAGE_KEYS = 1_000
@@ -511,12 +510,12 @@ class Actors[T](Messages):
         return read_items(self._client, self._ask, key, collection, after, limit, reverse)
 
     @overload
-    def run(self, key: ActorKey, id: str) -> Run[Any]: ...
+    def run(self, key: ActorKey, id: str) -> "Run[Any]": ...
     @overload
     def run[R](
         self, key: ActorKey, id: str, of: Callable[..., Coroutine[Any, Any, R]]
-    ) -> Run[R]: ...
-    def run(self, key: ActorKey, id: str, of: object = None) -> Run[Any]:
+    ) -> "Run[R]": ...
+    def run(self, key: ActorKey, id: str, of: object = None) -> "Run[Any]":
         """Return a handle for a run, without checking that the run exists.
 
         Args:
@@ -525,6 +524,8 @@ class Actors[T](Messages):
             of: The workflow method, such as `Order.place`. Lets type checkers infer the result
                 type.
         """
+        from paxos_ray.durable.workflows.run import Run
+
         return Run(self._client, self.name, key, id)
 
     def runs(
@@ -540,10 +541,10 @@ class Actors[T](Messages):
         id: str | None = None,
         ended_since: date | str | None = None,
         ended_until: date | str | None = None,
-        after: RunStatus | int | None = None,
+        after: "RunStatus | int | None" = None,
         limit: int = 100,
         timeout_s: Duration = TIMEOUT_S,
-    ) -> list[RunStatus]:
+    ) -> "list[RunStatus]":
         """Return one page of the runs that match all the given filters, newest first.
 
         A time can be a datetime, a date, or a string such as "2026-01-31 15:00". Times without a
@@ -578,6 +579,8 @@ class Actors[T](Messages):
         there are many such runs, the search takes many short queries. The same is true if each
         filter matches many runs but few runs match them all.
         """
+        from paxos_ray.durable.workflows.client import search
+
         wanted = search.checked_filter(
             state,
             tenant=tenant,
@@ -605,11 +608,13 @@ class Actors[T](Messages):
         id: str | None = None,
         ended_since: date | str | None = None,
         ended_until: date | str | None = None,
-        after: RunStatus | int | None = None,
+        after: "RunStatus | int | None" = None,
         limit: int = 100,
         timeout_s: Duration = TIMEOUT_S,
-    ) -> list[RunStatus]:
+    ) -> "list[RunStatus]":
         """Async version of `runs`."""
+        from paxos_ray.durable.workflows.client import search
+
         wanted = search.checked_filter(
             state,
             tenant=tenant,
@@ -626,7 +631,9 @@ class Actors[T](Messages):
 
     async def _runs(
         self, waiter: Waiter, wanted: RunFilter, after: object, limit: int, timeout_s: Duration
-    ) -> list[RunStatus]:
+    ) -> "list[RunStatus]":
+        from paxos_ray.durable.workflows.client import search
+
         before = maxsize
         if after is not None:
             before = integer("after", getattr(after, "number", after), 1)
@@ -636,11 +643,11 @@ class Actors[T](Messages):
 
     def move_runs(
         self,
-        runs: Run[Any] | int,
+        runs: "Run[Any] | int",
         *,
         timeout_s: Duration | None = None,
         progress: bool | None = None,
-    ) -> RunMove:
+    ) -> "RunMove":
         """Move one run, or all runs of one version, to the current code.
 
         A run that is incompatible with the current code is left unchanged and listed in the result.
@@ -679,6 +686,8 @@ class Actors[T](Messages):
         calls, or for detached steps, which finish their attempt on the old code. While either is in
         progress, a pinned run does not move if the fields of any class have changed.
         """
+        from paxos_ray.durable.workflows.run import Run
+
         deadline = Deadline(limit_of(timeout_s))
         if isinstance(runs, Run) and runs != self.run(runs.key, runs.id):
             raise InvalidArgument(f"{runs!r} is not a run of {self!r}")
@@ -698,6 +707,8 @@ class Actors[T](Messages):
             chosen = [] if status.version in (None, current) else [status]
         elif version != current:
             chosen = (run for run in self._unfinished_runs() if run.version == version)
+        from paxos_ray.durable.workflows.moves import move
+
         with display(f"runs of {self.name!r}", progress) as show:
             return move(Blocking(self._client), self.name, chosen, deadline, show)
 

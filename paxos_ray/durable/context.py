@@ -34,8 +34,6 @@ from paxos_ray.durable.data.protocol import ActorName, Awaited, Origin
 from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_results import TurnKind
-from paxos_ray.durable.workflows.replay.step_identity import digest_of
-from paxos_ray.handles.background import let_expire
 from paxos_ray.handles.grants import Grant
 from paxos_ray.handles.sending import GENERATOR_ADVICE, Call, Message, too_many_messages
 from paxos_ray.machines.actors.schema.cron_rows import scheduled_ms
@@ -513,6 +511,8 @@ class ActorContext(CallingContext):
             take_back(self._lent._client)  # noqa: SLF001 - same package
 
     def _id_for(self, call: Call) -> str:
+        from paxos_ray.durable.workflows.replay.step_identity import digest_of
+
         return self._new_id(digest_of(call))
 
     def _new_id(self, subject: str) -> str:
@@ -669,6 +669,8 @@ class ActorContext(CallingContext):
     def _let_grants_expire(self, name: str) -> None:
         """Give up what the failed method or step `name` still holds, now that it has returned."""
         for grant in self._grants.copy():
+            from paxos_ray.handles.background import let_expire
+
             let_expire(grant, name)
 
     def _awaited_actors(self) -> list[ActorName]:

@@ -23,7 +23,7 @@ from contextlib import suppress
 from copy import copy
 from functools import partial
 from math import inf
-from typing import Any, Final, Self, Unpack, cast
+from typing import TYPE_CHECKING, Any, Final, Self, Unpack, cast
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import CALL_BYTES
@@ -59,9 +59,6 @@ from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
 from paxos_ray.durable.data.protocol import MUST_EXIST, STOPPING, ActorName, Keyed
 from paxos_ray.durable.data.trace_headers import with_current_header, with_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
-from paxos_ray.durable.workflows.client.run_waits import describe_occupying_run
-from paxos_ray.durable.workflows.run import Run
-from paxos_ray.durable.workflows.starting import RunStarter
 from paxos_ray.handles.call_options import with_keywords
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.method_object import MethodObject, MethodWithForms
@@ -89,6 +86,10 @@ from paxos_ray.machines.user_code.by_value import Catalogue
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.wire.errors import InvalidArgument, PaxosError
 
+if TYPE_CHECKING:
+    from paxos_ray.durable.workflows.run import Run
+    from paxos_ray.durable.workflows.starting import RunStarter
+
 _SHORT_PICKLE_BYTES: Final = 4_096
 
 _Slots = dict[str, Any]
@@ -101,12 +102,12 @@ class StartMethod(MethodObject):
 
     __self__: ActorMethod
 
-    def __call__(self, /, *args: Any, **kwargs: Any) -> Run[Any]:
+    def __call__(self, /, *args: Any, **kwargs: Any) -> "Run[Any]":
         """Start a run and return its handle once it is in the log. See `ActorMethod.start`."""
         run: Run[Any] = self._plain(*args, **kwargs)
         return run
 
-    def remote(self, /, *args: Any, **kwargs: Any) -> Response[Run[Any]]:
+    def remote(self, /, *args: Any, **kwargs: Any) -> "Response[Run[Any]]":
         """Start a run without waiting, as in `job.work.options(run_id=…).start.remote(…)`.
 
         Runs on the same actor keep their order.
@@ -139,7 +140,7 @@ class StartMethod(MethodObject):
         starter = self.__self__._starter()  # noqa: SLF001 - same module
         return finish(starter.send(Blocking(starter.client), args, kwargs))
 
-    async def submit(self, /, *args: Any, **kwargs: Any) -> Response[Run[Any]]:
+    async def submit(self, /, *args: Any, **kwargs: Any) -> "Response[Run[Any]]":
         """Async version of `start.remote`. Waits for capacity without blocking the event loop."""
         starter = self.__self__._starter()  # noqa: SLF001 - same module
         return await starter.send(awaiting(starter.client), args, kwargs)
@@ -218,7 +219,7 @@ class ActorMethod(ObjectMethod):
     # -- starts ---------------------------------------------------------------------------------
 
     @_with_remote
-    def start(self, /, *args: Any, **kwargs: Any) -> Run[Any]:
+    def start(self, /, *args: Any, **kwargs: Any) -> "Run[Any]":
         """Start a run of this workflow and return its handle once it is in the log.
 
         To start many runs, use `start.remote`, which does not wait. In a durable actor method, the
@@ -300,7 +301,7 @@ class ActorMethod(ObjectMethod):
         """
         return finish(self._starter().start(Blocking(self._client), args, kwargs))
 
-    async def start_async(self, /, *args: Any, **kwargs: Any) -> Run[Any]:
+    async def start_async(self, /, *args: Any, **kwargs: Any) -> "Run[Any]":
         """Async version of `start`. If it is cancelled, the run may still start."""
         return await self._starter().start(awaiting(self._client), args, kwargs)
 
@@ -326,6 +327,8 @@ class ActorMethod(ObjectMethod):
                 "start takes an idempotency_key only with a run_id or if it may join a run, and "
                 "only outside methods and steps: pass the key as run_id"
             )
+        from paxos_ray.durable.workflows.starting import RunStarter
+
         return RunStarter(
             self._client,
             handle=self,
@@ -563,6 +566,8 @@ class ActorMethod(ObjectMethod):
         is_query = description is not None and description["methods"].get(self._method)
         if is_query:  # queries do not wait for runs
             return ""
+        from paxos_ray.durable.workflows.client.run_waits import describe_occupying_run
+
         actor = ActorName(self._object, self._actor)
         return finish(describe_occupying_run(Blocking(self._client), actor, timeout_s))
 

@@ -19,7 +19,6 @@ from paxos_ray.durable.data.buffer_index import split_index
 from paxos_ray.durable.data.cron import Cron
 from paxos_ray.durable.data.deployment_fields import HiddenFields, Layouts, layouts_of
 from paxos_ray.durable.data.later_fields import gains_fields
-from paxos_ray.durable.data.previews import frame_shape, is_frame, summary_of
 from paxos_ray.machines.actors.schema.answers import Inspection, ListedMessage, ListedTimer
 from paxos_ray.machines.actors.schema.cron_rows import unpack_times
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
@@ -366,6 +365,8 @@ class _StandIn(StoredObject, metaclass=_Name):
         is_sequence = type(state) in (tuple, list)
         if self.module.startswith("paxos_ray") and self.class_name in ("Credentials", "Authority"):
             return  # hide the key in another island's handle; pickles use the released class name
+        from paxos_ray.durable.data.previews import frame_shape, is_frame, summary_of
+
         if summary := summary_of(self.module, self.class_name, state if is_sequence else (state,)):
             self.class_name, self.fields = summary
         elif type(state) is dict and "_secret_value" in state:  # a pydantic secret or subclass

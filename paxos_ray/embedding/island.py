@@ -15,7 +15,6 @@ from paxos_ray.island.island import Island, embedded_islands
 from paxos_ray.local.server import outcome_of, settle
 from paxos_ray.machines.classes.running_method import in_replicated_method, refuse_nested_call
 from paxos_ray.machines.values.checks import Duration, flag
-from paxos_ray.storage.archives.writer import TAKEOVER_ADVICE, is_takeover
 from paxos_ray.storage.paths import PathName
 from paxos_ray.system import is_interactive
 from paxos_ray.wire.errors import IslandShutDown, StorageError, TimedOut
@@ -125,6 +124,8 @@ class EmbeddedIsland(SingleNodeIsland):
             why = f"the archive was not written within {limit_s:g} s"
             raise TimedOut(f"island {self.name!r}: {why}. {_ARCHIVE_ADVICE}") from None
         if isinstance(error, StorageError):
+            from paxos_ray.storage.archives.writer import TAKEOVER_ADVICE, is_takeover
+
             advice = TAKEOVER_ADVICE if is_takeover(error) else _ARCHIVE_ADVICE
             why = f"{error.why}. The archive may be missing the last writes. {advice}"
             raise StorageError(error.path, why)

@@ -10,13 +10,14 @@ from collections.abc import Callable, Collection
 from concurrent.futures import Future, wait
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import Hosts
 from paxos_ray.embedding.call_meter import CallMeter
 from paxos_ray.embedding.citizen_thread import CitizenThread
+from paxos_ray.embedding.maintenance import Maintenance
 from paxos_ray.embedding.opening import NODE
 from paxos_ray.local.server import settle
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
@@ -29,10 +30,6 @@ from paxos_ray.wire.events import IslandEvent, Rows, event_now, from_rows, start
 from paxos_ray.wire.reports import IslandReport, Node, Progress
 from paxos_ray.wire.requests import ReadEvents, ReadSamples, ReportActivity
 from paxos_ray.wire.version import __version__
-
-if TYPE_CHECKING:
-    from paxos_ray.embedding.maintenance import Maintenance
-
 
 TICK_S = 1.0
 """The interval between rounds of periodic work, and the length of a sample."""
@@ -187,8 +184,6 @@ class Reporter:
     def _maintenance(self) -> Maintenance:
         """The lazily created `Maintenance`. The caller must hold the lock."""
         if self._made is None:
-            from paxos_ray.embedding.maintenance import Maintenance
-
             self._made = Maintenance(self._citizen, self.meter)
         if self._groups_at_start is not None and self._start_event is not None:
             self._made.begin(self._start_event, self._groups_at_start)

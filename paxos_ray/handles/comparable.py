@@ -1,12 +1,15 @@
 """Equality for handles, which are only names and are copied whenever their holder is reloaded."""
 
 import asyncio
+from typing import TYPE_CHECKING
 
-from paxos_ray.client.client import Client
 from paxos_ray.client.home import is_same_island
 from paxos_ray.machines.classes.running_method import in_workflow, level_of_method
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.user_code.by_value import is_unpacking
+
+if TYPE_CHECKING:
+    from paxos_ray.client.client import Client
 
 
 class Comparable:

@@ -6,7 +6,6 @@ from functools import cache, partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Concatenate, Final, NamedTuple
 
-from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step as current_step
 from paxos_ray.client.steps import lenders, lent_variables
@@ -21,6 +20,9 @@ from paxos_ray.machines.standard.base import declaration_of
 from paxos_ray.machines.standard.roles import Action
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
 from paxos_ray.wire.errors import InvalidArgument
+
+if TYPE_CHECKING:
+    from paxos_ray.client.client import Client
 
 DEFAULT_TTL_MS = 3_600_000
 """How long the island stores a key by default: one hour."""

@@ -6,7 +6,7 @@ from typing import Any
 from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import ArgumentFailed
-from paxos_ray.client.large_values import CallDeadline, fetch, is_lost, is_stored, send
+from paxos_ray.client.large_values import PATIENCE_S, CallDeadline, fetch, is_lost, is_stored, send
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.handles.comparable import Comparable
 from paxos_ray.handles.idempotency import IdempotencyKey, takes_key
@@ -28,9 +28,6 @@ from paxos_ray.wire.large_values import (
     prefix_of,
     unpack_value,
 )
-
-PATIENCE_S = 10.0
-"""How long a reader waits for a citizen that has the value, in seconds."""
 
 _RETRY_DELAY_S = 0.2
 _PAGE_KEYS = 1_000

@@ -14,7 +14,6 @@ from paxos_ray.island.archives.history import (
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.values.checks import flag
 from paxos_ray.storage.archives.layout import folders
-from paxos_ray.storage.archives.writer import folder_to_continue, last_launch_in, next_number
 from paxos_ray.storage.file import decode_options
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.storage.paths import is_same
@@ -116,6 +115,8 @@ def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
     # directory.
     if plan is not None and plan.enough and settings.archive is not None:
         reach = end_of(last_launch, history, plan)
+        from paxos_ray.storage.archives.writer import folder_to_continue, next_number
+
         if options is None or options[0].python in ("", PYTHON):
             folder = folder_to_continue(settings.archive, plan.republic, last_launch, reach)
         else:  # no Python could replay a log that mixes the calls of two
@@ -143,6 +144,8 @@ def _warn_of_missing_launch(last: Settings, settings: Settings) -> None:
     url = settings.archive
     if url is None or last.archive is None or not is_same(last.archive, url):
         return
+    from paxos_ray.storage.archives.writer import last_launch_in
+
     launches = (last_launch_in(folder) for folder in reversed(folders(url)))
     archived = next((launch for launch in launches if launch is not None), None)
     if archived is None or archived < last.launch:

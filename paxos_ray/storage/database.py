@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import quote
 from weakref import WeakKeyDictionary
 
 import apsw
@@ -49,7 +50,9 @@ def connect(
             "PyPI"
         )
         raise StorageError(path or "SQLite", why) from None
-    db = _open_without_hooks(":memory:" if path is None else path.absolute().as_uri(), vfs)
+    # `Path.as_uri` would import an HTTP client.
+    uri = ":memory:" if path is None else f"file://{quote(bytes(path.absolute()))}"
+    db = _open_without_hooks(uri, vfs)
     db.set_busy_timeout(int(wait_s * 1000))
     # Always on, because an erasure cannot find old row versions in free space.
     db.execute("PRAGMA secure_delete = ON").fetchall()

@@ -13,7 +13,7 @@ from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
 import paxos_ray
-from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.system.frames import profiling
 from tests.durable.lockstep import Lockstep
 
@@ -141,13 +141,13 @@ def trace(lockstep: Lockstep, case: Case) -> None:
 
 def add_call_to_each_turn() -> None:
     """Wrap the function that runs turns, as if that had been done in its module."""
-    run = Activations.run
+    run = Runner.run
 
     def wrapper(*arguments: Any) -> Any:
         return run(*arguments)
 
     wrapper.__code__ = wrapper.__code__.replace(co_filename=run.__code__.co_filename)
-    Activations.run = wrapper
+    Runner.run = wrapper
 
 
 def main() -> None:

@@ -25,7 +25,7 @@ def test_a_lone_one_step_run_takes_three_commits_and_no_read_of_its_host(counts:
 @pytest.mark.slow
 def test_one_more_call_in_each_turn_is_noticed(counts: Counts) -> None:
     found = violations(measure("--add-call"), totals(counts))
-    assert "wrapper" in found["pipelined_call host durable/runtime/activations.py"]
+    assert "wrapper" in found["pipelined_call host durable/runtime/runner.py"]
     assert all(" host" in part for part in found)
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from paxos_ray import testing
-from paxos_ray.durable.deploy import plans
+from paxos_ray.durable.source import second_import
 from tests.durable.source.pinned import ORDERS
 from tests.durable.source.projects import project  # noqa: F401 - a fixture
 
@@ -12,7 +12,7 @@ conf = pytest.importorskip("django.conf")
 
 @pytest.mark.parametrize(("is_set_up", "is_pinned"), [(True, True), (True, False), (False, True)])
 def test_changed_templates_are_named(project, monkeypatch, caplog, is_set_up, is_pinned):  # noqa: F811
-    monkeypatch.setattr(plans, "check_second_import", lambda *_: None)  # it takes seconds
+    monkeypatch.setattr(second_import, "check_second_import", lambda *_: None)  # it takes seconds
     monkeypatch.setattr(conf, "settings", conf.LazySettings())
     if is_set_up:
         conf.settings.configure(TEMPLATES=[{"DIRS": [project.folder / "shop/mails"]}, {}])

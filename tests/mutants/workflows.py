@@ -10,7 +10,7 @@ from paxos_ray.durable.host.steps.stopped_attempts import StoppedAttempts
 from paxos_ray.durable.host.turns import outcomes
 from paxos_ray.durable.host.turns.turns import Turns
 from paxos_ray.durable.runtime.activations import Activations
-from paxos_ray.durable.workflows import api
+from paxos_ray.durable.workflows import execution
 from paxos_ray.durable.workflows.activation.inbox import Inbox
 from paxos_ray.durable.workflows.attempts.step_attempts import StepAttempts
 from paxos_ray.durable.workflows.execution import Execution
@@ -154,8 +154,8 @@ def cleanup_overtakes_an_attempt(patch: pytest.MonkeyPatch) -> None:
 @mutant(OWN_RESULT, run=with_late_activations(workflows))
 def step_known_by_its_position(patch: pytest.MonkeyPatch) -> None:
     """Step identity: a step's arguments are ignored, so only its position identifies it."""
-    patch.setattr(api, "digest_of", lambda *_: "")
-    patch.setattr(api, "digest_of_call", lambda *_: "")
+    patch.setattr(execution, "digest_of", lambda *_: "")
+    patch.setattr(execution, "digest_of_call", lambda *_: "")
 
 
 @mutant(RECORDED, run=workflows)

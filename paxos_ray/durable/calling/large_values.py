@@ -19,13 +19,12 @@ from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.flow_control import in_event_loop
-from paxos_ray.client.large_values import CallDeadline, fetch, is_lost, is_stored, send
+from paxos_ray.client.large_values import PATIENCE_S, CallDeadline, fetch, is_lost, is_stored, send
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step, is_in_step
 from paxos_ray.client.tracing import untraced
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.handles.large_map import PATIENCE_S
 from paxos_ray.machines.actors.calls import Change, Store, change_of
 from paxos_ray.machines.actors.runs.values import (
     LENT,

@@ -13,7 +13,6 @@ from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import RemoteCall
 from paxos_ray.client.large_values import PIECES_AHEAD, CallDeadline, is_lost
-from paxos_ray.handles import large_map
 from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest, StoredItem
 from paxos_ray.machines.actors.schema.pack_rows import PACKED, Pointer
@@ -52,6 +51,8 @@ class PackReader:
         page = read()
         if PACKED not in dict(page.items):
             return page
+        from paxos_ray.handles import large_map
+
         deadline = CallDeadline("reading packed items", limit_s)
         patience = Deadline(large_map.PATIENCE_S)
         found: dict[bytes, StoredItem] = {}

@@ -14,7 +14,6 @@ from pathlib import PurePath
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.durable.code.code_reader import remote_actor_class, remote_function, remote_name
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.method_object import MethodObject, plain_method
 from paxos_ray.machines.user_code.applications import key_of, with_ordinary_names
@@ -105,6 +104,12 @@ class OriginReader:
         return tuple(sorted(found))
 
     def _origins_of(self, function: Any) -> Iterator[PackedOrigin]:
+        from paxos_ray.durable.code.code_reader import (
+            remote_actor_class,
+            remote_function,
+            remote_name,
+        )
+
         name = remote_name(function)
         if name and (cls := remote_actor_class(function)):
             yield "", f"{cls}.{name}", False, b""  # its code is in another process

@@ -16,11 +16,8 @@ from paxos_ray.durable.code.local_values import (
 from paxos_ray.durable.data.deployment_fields import Code, Deployment, SourceRecord, source_of
 from paxos_ray.durable.deploy import stored_secrets
 from paxos_ray.durable.source.folders import forget_earlier_versions
-from paxos_ray.durable.source.loading import note_imported_source
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.pieces import SourceFiles
-from paxos_ray.durable.source.releasing import SourceRelease
-from paxos_ray.durable.source.selection import has_source
 from paxos_ray.machines.classes.decorators import is_pinned
 from paxos_ray.machines.classes.deployed_class import PYTHON, companion_classes
 from paxos_ray.machines.errors import InvalidClass, TooLarge
@@ -77,6 +74,8 @@ class CodeChoice(NamedTuple):
         forget_earlier_versions()  # `check_runs` or a test island may have imported some
         described = self._choose(source)
         if (record := source_of(described.code)) is not None:
+            from paxos_ray.durable.source.loading import note_imported_source
+
             note_imported_source(self.name, record)
         return described
 
@@ -93,15 +92,20 @@ class CodeChoice(NamedTuple):
         if self.current is None and running and running.owns(self.cls.__module__):
             return self._from_source(stored)  # a pickle would store the application's variables
         # A script can be `__main__` on one start and an imported module on the next.
-        if record and (has_source(self.cls) or not self.is_for_program):
+        if record and (self._has_source() or not self.is_for_program):
             return self._for_source_group(stored)
         return self._by_value(may_use_source=True)
+
+    def _has_source(self) -> bool:
+        from paxos_ray.durable.source.selection import has_source
+
+        return has_source(self.cls)
 
     def _by_value(self, may_use_source: bool = False, warns: bool = True) -> Described:
         try:
             return Described(self._pickled())
         except deployment.CannotPickle as error:
-            may_use_source = may_use_source and has_source(self.cls)
+            may_use_source = may_use_source and self._has_source()
             if self.is_for_program and (code := self._without_local_values(may_use_source, warns)):
                 return Described(code)
             if may_use_source:
@@ -181,6 +185,8 @@ class CodeChoice(NamedTuple):
             log.warning(_CANNOT_PIN, self.name, name, unnamed[0].__qualname__)
 
     def _from_source(self, options: Source) -> Described:
+        from paxos_ray.durable.source.releasing import SourceRelease
+
         deployment.check_class(self.cls, self.args, self.kwargs)
         release = SourceRelease(self.client, self.name, self.current)
         code, files = release.describe(self.cls, self.args, self.kwargs, options)
@@ -216,6 +222,8 @@ class CodeChoice(NamedTuple):
 
         With the current selection, an outdated program would be mistaken for a new release.
         """
+        from paxos_ray.durable.source.releasing import SourceRelease
+
         assert self.current is not None
         release = SourceRelease(self.client, self.name, self.current)
         for include, exclude in self.current.get("selections", [])[:-1]:

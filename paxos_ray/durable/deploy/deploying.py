@@ -53,7 +53,6 @@ from paxos_ray.durable.deploy.settings import (
     with_inherited_times,
 )
 from paxos_ray.durable.source.pieces import SourceFiles
-from paxos_ray.durable.source.transfer import upload
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
@@ -248,6 +247,8 @@ class _Deployer:
         hosts = self._new_number_of_hosts(group)
         self._set_variables(new or (group.deployment if group else {}))
         if new is not None and files is not None:
+            from paxos_ray.durable.source.transfer import upload
+
             upload(client, name, files)  # first, since a full island rejects it
         self._offer_code(code)
         # Declare limits before the code that needs them, unless the group does not exist yet.

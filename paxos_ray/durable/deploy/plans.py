@@ -52,11 +52,6 @@ from paxos_ray.durable.deploy.stored_secrets import (
 from paxos_ray.durable.limits import GivenLimits
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.pieces import SourceFiles
-from paxos_ray.durable.source.second_import import (
-    check_second_import,
-    unshared_models,
-    warn_of_unshared_models,
-)
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.answers import Summary
@@ -209,6 +204,12 @@ def describe(
         code, files = described = choice.describe(checked_source(wanted.source))
     if files is None:
         return described
+    from paxos_ray.durable.source.second_import import (
+        check_second_import,
+        unshared_models,
+        warn_of_unshared_models,
+    )
+
     warn_of_loops(name, cls)
     if wanted.variables is not None:
         _refuse_stored_variables(wanted.variables, files)

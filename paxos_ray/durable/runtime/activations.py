@@ -52,23 +52,19 @@ from paxos_ray.durable.runtime.diagnostics.run_errors import (
     unreadable_signals,
 )
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
-from paxos_ray.durable.runtime.loaded_run import (
-    LoadedRun,
-    check_guard,
-    record_defaults,
-    timeout_suspended,
-)
+from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, record_defaults
 from paxos_ray.durable.runtime.observability.run_traces import RunTrace
 from paxos_ray.durable.runtime.replay.checked_replay import CheckedReplay
 from paxos_ray.durable.runtime.replay.version_choice import VersionChoice
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.state.run_copies import RunCopies
 from paxos_ray.durable.runtime.state.storing import CACHE_SHARE
+from paxos_ray.durable.runtime.workers import timeout_suspended
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.activation.effects import Effects
 from paxos_ray.durable.workflows.diagnostics.log_sources import mark_of
-from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Execution, Misfit
-from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Execution
+from paxos_ray.durable.workflows.journal import Entry, Misfit
 from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER, digest_in, stored_keys

@@ -35,7 +35,6 @@ from paxos_ray.durable.runtime.hooks import (
 )
 from paxos_ray.durable.runtime.observability.monitor import line_in
 from paxos_ray.durable.runtime.state.storing import Instance
-from paxos_ray.durable.runtime.steps.step_loop import new_step_loop
 from paxos_ray.durable.runtime.transients import Transients
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.unstored.numeric_settings import GradientMode, gradient_mode
@@ -76,6 +75,8 @@ def process_loop() -> asyncio.AbstractEventLoop:
     The loop lives as long as the process, like the global clients that are bound to it. On a test
     island, all hosts and their replacements therefore share the same loop.
     """
+    from paxos_ray.durable.runtime.steps.step_loop import new_step_loop
+
     with _lock:
         loop = _loops.get(os.getpid())
         if loop is None:

@@ -11,7 +11,7 @@ from paxos_ray.durable.calling.large_values import Loan, expand, placeholder, wi
 from paxos_ray.durable.data.protocol import encode_error
 from paxos_ray.durable.host.large_calls import LargeCalls, LentReply
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.runtime.loaded_run import timeout_suspended
+from paxos_ray.durable.runtime.workers import timeout_suspended
 from paxos_ray.machines.errors import OperationFailed
 from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import PaxosError, ValueLost

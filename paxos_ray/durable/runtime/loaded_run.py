@@ -2,10 +2,9 @@
 
 import pickle
 import sys
-from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import nullcontext, suppress
 from functools import partial
-from math import inf
 from typing import Any, Final
 
 from paxos_ray.client import tracing
@@ -17,16 +16,16 @@ from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
 from paxos_ray.durable.runtime.observability.run_traces import RunTrace
 from paxos_ray.durable.runtime.state.storing import Instance
-from paxos_ray.durable.workflow_contexts import RunContext
+from paxos_ray.durable.runtime.workers import timeout_suspended
+from paxos_ray.durable.workflow_contexts.run import RunContext
 from paxos_ray.durable.workflows import journal
-from paxos_ray.durable.workflows.execution import Execution, Misfit
-from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.durable.workflows.execution import Execution
+from paxos_ray.durable.workflows.journal import Entry, Misfit
 from paxos_ray.durable.workflows.replay.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.replay.history import FunctionCheck
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.system import real_time
 
 RUN_BYTES: Final = 12_000
 """The memory used by a waiting run, excluding its journal and large values."""
@@ -218,20 +217,6 @@ def check_guard(guard: ImportGuard, reads_files: bool) -> None:
 
 def _is_pinned(turn: Turn) -> bool:
     return turn.journal is not None and turn.journal.version.is_pinned
-
-
-@contextmanager
-def timeout_suspended(turn: Turn) -> Iterator[None]:
-    """Suspend the turn's timeout inside the `with` block, and restart it afterward.
-
-    The time needed to read or store a large value depends on the network and the voters, not on the
-    method. Counting it toward the timeout could pause a run on every replay.
-    """
-    turn.timed_from = inf
-    try:
-        yield
-    finally:
-        turn.timed_from = real_time.monotonic()
 
 
 def record_defaults(code: WorkflowClass, method: str, start: Entry) -> Entry:

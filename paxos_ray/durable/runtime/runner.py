@@ -77,7 +77,6 @@ from paxos_ray.durable.unstored.numeric_settings import (
     check_settings,
     current_settings,
 )
-from paxos_ray.durable.workflow_contexts.checkpoints import Checkpoint
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
@@ -338,6 +337,8 @@ class Runner:
             packed = with_patience(lambda: call_store(self._client, query, TIMEOUT_S))
         if not packed:
             return None
+        from paxos_ray.durable.workflow_contexts.checkpoints import Checkpoint
+
         checkpoint = Checkpoint.unpack(packed)
         return checkpoint.payload, checkpoint.generation
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from math import inf
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, set_outcome, shared_loop
@@ -21,45 +21,47 @@ from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.port import ClientPort, ask_island, call_store
 from paxos_ray.durable.data.deployment_fields import Deployed, HostSettings
 from paxos_ray.durable.data.protocol import ActorName, Awaited, HostResponse, Request
+from paxos_ray.durable.data.trace_headers import HEADER_END
 from paxos_ray.durable.host.host import VIEW_INTERVAL_S, Host
 from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
-from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate
-from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate, TurnKind
 from paxos_ray.durable.runtime.awaited_work import Hints, LimitDeadlockWatch, admit_awaited
 from paxos_ray.durable.runtime.circles import SUSPECT_AFTER_S, circle_error, find_circle
 from paxos_ray.durable.runtime.cuda_errors import CudaGuard
 from paxos_ray.durable.runtime.detached.attempt_watch import name_of
-from paxos_ray.durable.runtime.detached.detached_steps import DetachedSteps
 from paxos_ray.durable.runtime.detached.process_waits import (
     awaited_runs_of,
     note_waits,
     refresh,
     targets_of,
 )
-from paxos_ray.durable.runtime.diagnostics.watched_activations import WatchedActivations
 from paxos_ray.durable.runtime.import_waits import ImportWaits, untimed
 from paxos_ray.durable.runtime.item_packer import ItemPacker
 from paxos_ray.durable.runtime.large_replies import ReplyValues
 from paxos_ray.durable.runtime.observability.failure_log import FailureLog
 from paxos_ray.durable.runtime.observability.log_records import add_attributes
 from paxos_ray.durable.runtime.observability.monitor import activity_of
-from paxos_ray.durable.runtime.observability.run_traces import trace_end
 from paxos_ray.durable.runtime.program_stop import stop_of
 from paxos_ray.durable.runtime.replay.earlier_code import IMPORT_WAIT_S, EarlierCode
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_processes import StepProcesses
-from paxos_ray.durable.runtime.steps.callee_waits import all_targets
-from paxos_ray.durable.runtime.steps.step_runner import StepRunner
 from paxos_ray.durable.runtime.stop_guard import StopGuard
 from paxos_ray.durable.runtime.workers import Lane, Workers
 from paxos_ray.durable.unstored.numeric_settings import TORCH, GradientMode
-from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, PROGRESS, Entry
+from paxos_ray.durable.workflows.journal import (
+    ERROR,
+    FAILED_ATTEMPT,
+    PROGRESS,
+    Entry,
+    PackedProcess,
+)
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.watch import follow_events
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import new_actors_of
+from paxos_ray.machines.actors.schema.failure_messages import PINNED_MARK
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import Plain, named
@@ -71,6 +73,10 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import spawn
 from paxos_ray.system import real_time
 from paxos_ray.wire.errors import EventsGone, PaxosError
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.runtime.activations import Activations
+    from paxos_ray.durable.runtime.steps.step_runner import StepRunner
 
 TICK_S: Final = 0.05
 """The interval between a host's ticks, unless it is idle. See `Host.rests_until`."""
@@ -104,6 +110,21 @@ class _CircleCheck(NamedTuple):
     due: float
 
 
+class _Workflows(NamedTuple):
+    activations: Activations
+    steps: StepRunner
+
+
+def _is_plain(turn: Turn) -> bool:
+    """Return whether `Activations.run` would only pass the turn to the `Runner`."""
+    return (
+        turn.kind in (TurnKind.CALL, TurnKind.MESSAGE)
+        and turn.copy is None
+        and PINNED_MARK not in turn.message_id
+        and not turn.payload.endswith(HEADER_END)
+    )
+
+
 class HostService:
     """Runs the host `id` of the group `name`.
 
@@ -119,7 +140,7 @@ class HostService:
         id: str,
         deployment: Deployed,
         processes: StepProcesses,
-        activations: Callable[..., Activations] = WatchedActivations,
+        activations: Callable[..., Activations] | None = None,
     ) -> None:
         add_attributes()
         self._client = client
@@ -138,18 +159,11 @@ class HostService:
         self._runner = self._runner_for(deployment)
         self._earlier = EarlierCode(client, self._runner, self._runner_for, IMPORT_WAIT_S)
         self._import_waits = ImportWaits(client, name, self._runner.alarm_soon)
-        self._steps = StepRunner(client, self._runner, self._report)
-        self._detached = DetachedSteps(
-            client,
-            self._runner,
-            processes,
-            self._observe,
-            self._report,
-            self._add,
-            self._release,
-            self._note,
-            self._advise,
-        )
+        self._processes = processes
+        self._new_activations = activations
+        self._process: PackedProcess | None = None
+        self._workflows: _Workflows | None = None
+        self._workflows_lock = threading.Lock()
         fields: Mapping[str, Any] = deployment
         settings = HostSettings(**{n: fields[n] for n in HostSettings._fields if n in fields})
         port = ClientPort(client, self._wake.from_loop, self._lock)
@@ -172,8 +186,8 @@ class HostService:
         self.cuda = CudaGuard(
             name, self.host, self._lock, self._wake, self._awaited_by, self._runner.warn
         )
-        self._activations = activations(self._runner, self._earlier.runner_of, settings.cache_bytes)
-        self._activations.needs_import = self._earlier.needs_import
+        if self._runner.code.workflows or activations is not None:
+            self._load_workflows()
         turns = self.host.turns
         lanes = Lane(turns, self._run_turn), Lane(turns.runs.steps, self._run_step)
         self._workers = Workers(*lanes, self._lock, self._wake)
@@ -186,7 +200,9 @@ class HostService:
         """Join the group's hosts and serve until the island drops this host or shuts down."""
         node = process.node_id or process.address
         join = change_of(self._name, Store.join, self.host.id, self._version, node, process.pid)
-        self._activations.host = process.pack()
+        self._process = process.pack()
+        if self._workflows is not None:
+            self._workflows.activations.host = self._process
         tasks = []
         hints = Hints(self._client, self.awaited_actors, self._runner.warn)
         guard = self._guard
@@ -229,7 +245,8 @@ class HostService:
                 self._workers.close()
                 for slot in self.host.slots.values():
                     self.host.turns.runs.forget(slot)
-            self._steps.close()
+            if self._workflows is not None:
+                self._workflows.steps.close()
             self._runner.close()
             self._earlier.close()
 
@@ -288,6 +305,8 @@ class HostService:
         await refresh(self._attempts_of(key))
         waits = self.waits_for(key)
         if is_complete and (attempts := self._attempts_of(key)):
+            from paxos_ray.durable.runtime.steps.callee_waits import all_targets
+
             waits = waits._replace(targets=await all_targets(self._client, self._name, attempts))
         return waits.plain()
 
@@ -370,6 +389,37 @@ class HostService:
         runner.lend_reply = self._lend_reply
         return runner
 
+    def _load_workflows(self) -> _Workflows:
+        """Return the parts that run workflows, which most plain actors never need. Thread-safe."""
+        from paxos_ray.durable.runtime.diagnostics.watched_activations import WatchedActivations
+        from paxos_ray.durable.runtime.steps.step_runner import StepRunner
+
+        with self._workflows_lock:
+            if self._workflows is None:
+                runner = self._runner
+                new = self._new_activations or WatchedActivations
+                activations = new(runner, self._earlier.runner_of, runner.deployment["cache_bytes"])
+                activations.needs_import = self._earlier.needs_import
+                activations.host = self._process
+                steps = StepRunner(self._client, runner, self._report)
+                self._workflows = _Workflows(activations, steps)
+            return self._workflows
+
+    def _follow(self, attempt: Attempt) -> None:
+        from paxos_ray.durable.runtime.detached.detached_steps import DetachedSteps
+
+        DetachedSteps(
+            self._client,
+            self._runner,
+            self._processes,
+            self._observe,
+            self._report,
+            self._add,
+            self._release,
+            self._note,
+            self._advise,
+        ).follow(attempt)
+
     def _lend_reply(self, turn: Turn, reply: bytes) -> bytes:
         return self._replies.lend(turn, reply)
 
@@ -381,8 +431,8 @@ class HostService:
             live_queries=frozenset(name for name, each in functions.items() if is_live(each)),
             workflows=self._runner.code.workflows,
             interrupt_turn=self._runner.interrupt,
-            interrupt_step=self._steps.interrupt,
-            await_processes=self._detached.follow,
+            interrupt_step=lambda attempt: self._load_workflows().steps.interrupt(attempt),
+            await_processes=self._follow,
             report_unread=self._runner.report_unread,
             report_overtaken=self._runner.report_overtaken,
             planner=self._runner.planner,
@@ -394,6 +444,8 @@ class HostService:
 
     def _trace_end(self, key: str, id: str, update: RunUpdate) -> None:
         if active_api() is not None:
+            from paxos_ray.durable.runtime.observability.run_traces import trace_end
+
             tracing = trace_end(
                 self._client, RunName(self._name, key, id), update.state, update.note
             )
@@ -406,7 +458,11 @@ class HostService:
         turn.timed_from = real_time.monotonic()  # exclude the other turns in its batch
         turn_imports.failure = ""
         turn_imports.untimed = partial(untimed, turn)
-        run: Callable[[Turn], Outcome] = self._activations.run
+        workflows = self._workflows
+        if workflows is None and not _is_plain(turn):
+            workflows = self._load_workflows()
+        run: Callable[[Turn], Outcome]
+        run = self._runner.run if workflows is None else workflows.activations.run
         if TORCH in sys.modules:
             run = partial(GradientMode().run, run)
         # Using the thread's own context would leak one actor's variables to the next.
@@ -423,9 +479,9 @@ class HostService:
 
     def _run_step(self, attempt: Attempt) -> Entry | None:
         if attempt.is_detached:
-            self._detached.follow(attempt)
+            self._follow(attempt)
             return None
-        entry = self._steps.run(attempt)
+        entry = (self._workflows or self._load_workflows()).steps.run(attempt)
         if attempt.watch is not None and entry is not None:
             entry = attempt.watch.checked(attempt, entry)
         if entry is not None and entry.kind in _FAILURES and self._holds(attempt, entry):

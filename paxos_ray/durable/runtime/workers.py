@@ -18,11 +18,13 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any, Final, Protocol
 
+from paxos_ray.durable.host.slots import Turn
 from paxos_ray.system import children_of_thread, real_time
 
 WAITING_S: Final = 0.001
@@ -275,3 +277,17 @@ def outlasting_ray[**P](target: Callable[P, object]) -> Callable[P, None]:
             time.sleep(_POLL_INTERVAL_S)
 
     return run
+
+
+@contextmanager
+def timeout_suspended(turn: Turn) -> Iterator[None]:
+    """Suspend the turn's timeout inside the `with` block, and restart it afterward.
+
+    The time needed to read or store a large value depends on the network and the voters, not on the
+    method. Counting it toward the timeout could pause a run on every replay.
+    """
+    turn.timed_from = inf
+    try:
+        yield
+    finally:
+        turn.timed_from = real_time.monotonic()

@@ -50,10 +50,8 @@ from paxos_ray.durable.data.deployment_fields import (
 from paxos_ray.durable.data.values import MESSAGE_BYTES, plain_pickle
 from paxos_ray.durable.hosted import hosting_of
 from paxos_ray.durable.states.changed_types import ChangedTypes
-from paxos_ray.durable.states.imported_code import ImportedCode
 from paxos_ray.durable.states.loaded_code import AnswerLoader, LoadedCode
 from paxos_ray.durable.states.own_code import OwnCode, PatchableMethods
-from paxos_ray.durable.states.pickled_code import PickledCode
 from paxos_ray.durable.states.state_buffers import Buffers
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
@@ -520,9 +518,13 @@ def _load_code(
     if (source := source_of(deployment)) is not None:
         modules = deployment["modules"] if isinstance(client.link.hosts, ProgramHosts) else ()
         former = deployment.get("former_packages", ())
+        from paxos_ray.durable.states.imported_code import ImportedCode
+
         return ImportedCode(client, group, source, modules, former, is_guarded(deployment))
     if program is not None:
         return OwnCode(program, deployment)
+    from paxos_ray.durable.states.pickled_code import PickledCode
+
     return PickledCode(client, deployment, warn)
 
 

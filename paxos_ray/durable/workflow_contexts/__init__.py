@@ -11,6 +11,3 @@ Both contexts derive from `ActorContext`, and differ from it for opposite reason
 Public members are for users. Members with a leading underscore serve the host, or implement the
 interface for handles that `calling.context_base` declares and documents.
 """
-
-from paxos_ray.durable.workflow_contexts.run import RunContext as RunContext
-from paxos_ray.durable.workflow_contexts.step import StepContext as StepContext

@@ -1,8 +1,8 @@
 """The `workflow` decorator and the `step` object, the API for writing workflows.
 
 Most of this file is reference documentation that appears in the manual. `workflow` only marks a
-method. `step` validates a call, computes the *identity* that a replay uses to recognize it, and
-passes it to the run's `Execution`, which does the rest.
+method. `step` validates a call and passes it to the run's `Execution`, which does the rest. Every
+module that defines a workflow imports this one, so it loads the code that runs them only on use.
 
 A new step option needs a keyword in `StepCaller.options` and a field in `StepOptions`.
 """
@@ -10,34 +10,18 @@ A new step option needs a keyword in `StepCaller.options` and a field in `StepOp
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from functools import partial
-from types import FrameType, FunctionType
+from types import FunctionType
 from typing import Any, Final, overload
 
-from paxos_ray.durable.code.code_reader import remote_name
-from paxos_ray.durable.collections.base import DurableCollection
-from paxos_ray.durable.limits import check_name
 from paxos_ray.durable.workflows.attempts.retry_on import RetryOn, checked_retry_on
 from paxos_ray.durable.workflows.attempts.step_orders import check_ray_options
-from paxos_ray.durable.workflows.execution import Execution, current_execution
-from paxos_ray.durable.workflows.journal import Version
-from paxos_ray.durable.workflows.replay.step_identity import (
-    Seen,
-    checksums_of,
-    digest_of,
-    digest_of_call,
-    target_of,
-)
 from paxos_ray.durable.workflows.steps import StepOptions
-from paxos_ray.durable.workflows.stored import Stored
-from paxos_ray.handles.sending import Call
 from paxos_ray.machines.classes.decorators import ON_FAILURE_MARK, PINNED, WORKFLOW_MARK
 from paxos_ray.machines.errors import InvalidClass, NoContext
 from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, text
 from paxos_ray.machines.values.limits import within_name_limit
 from paxos_ray.wire.errors import InvalidArgument
 
-_MAX_NAME_LENGTH: Final = 80
 _MAX_LABEL_LENGTH: Final = 100
 
 
@@ -370,6 +354,8 @@ class StepCaller:
         fixed, so use `await run`. The host logs a warning if all these threads are occupied by
         steps that are waiting for runs.
         """
+        from paxos_ray.durable.workflows.execution import current_execution
+
         execution = current_execution.get()
         if execution is None:
             raise NoContext(
@@ -384,16 +370,13 @@ class StepCaller:
                 "step takes a function and its arguments, but got a value of type "
                 f"{type(function).__name__}: write step(f, x) instead of step(f(x))"
             )
-        args = tuple(map(_usable_in_step, args))
-        if kwargs:
-            kwargs = {keyword: _usable_in_step(value) for keyword, value in kwargs.items()}
         options = self._options
         if options.ray_options and not options.detached:
             raise InvalidArgument("ray_options are for a detached step: add detached=True")
         if options.name and not options.key:
             raise InvalidArgument("only a step with a key can have a name: add key=…")
         caller = sys._getframe(1)  # noqa: SLF001 - documented
-        return _ask_for_step(execution, (function, args, kwargs), options, caller)
+        return execution.ask_for_step((function, args, kwargs), options, caller)
 
     def options(
         self,
@@ -541,6 +524,8 @@ class StepCaller:
         if retry_on is not None:
             changed["retry_on"] = checked_retry_on(retry_on)
         if limit is not None:
+            from paxos_ray.durable.limits import check_name
+
             changed["limit"] = check_name(limit)
         if key is not None:
             changed["key"] = text("key", key)
@@ -592,53 +577,6 @@ Example:
 """
 
 
-def _ask_for_step(
-    execution: Execution, call: Call, options: StepOptions, caller: FrameType
-) -> Coroutine[Any, Any, Any]:
-    """Compute a call's replay identity and request the step from the run.
-
-    Journals store the name and digest, so they must never change (rule "step identity"). The digest
-    covers plain values, but only the type or name of other objects and functions. Those are
-    therefore also passed to the run, which compares them during replay.
-    """
-    function, args, kwargs = call
-    target = target_of(function)
-    name = (options.name or options.key or target.name)[:_MAX_NAME_LENGTH]
-    seen = Seen()  # stays empty if the step has a key, because only the key is compared
-    checksums = b""
-    if options.key:
-        digest = digest_of(options.key, execution.version)
-    else:
-        digest = digest_of_call(call, execution.version, seen)
-        if seen.varies and (recorded := execution.recorded_digests):
-            digest = recorded.choose(partial(digest_of, call, execution.version))
-        # Checksums let an error say which of several arguments has changed.
-        if execution.version >= Version.CONTENTS and len(args) + len(kwargs) > 1:
-            checksums = checksums_of(call, execution.version, seen)
-    with_contents = None
-    if seen.by_type and execution.reads_contents and execution.arguments.can_read(seen.by_type):
-        with_contents = call
-    callables = []
-    if not target.is_repeatable:  # otherwise it is a handle, whose digest covers its full name
-        for _, each in seen.values():
-            if each is function or (callable(each) and not isinstance(each, type)):
-                callables.append(each)
-
-    if name != target.name:
-        target = target._replace(name=name)
-    if not options.idempotency_keys:  # a handle call is safe to repeat only with a key
-        target = target._replace(is_repeatable=False)
-    if Stored in map(type, (*args, *kwargs.values())) and not remote_name(function):
-        target = target._replace(blocks=True)  # a thread must read the stored values first
-    identity = f"{name}:{digest}"
-    bound = partial(function, *args, **kwargs)
-    coroutine = execution.step(
-        identity, bound, target, options, checksums, with_contents, callables
-    )
-    execution.unawaited.add(coroutine, name, caller)
-    return coroutine
-
-
 def _checked_label(label: object) -> str | None:
     """Validate a label, shortening a long one and treating an empty one as None.
 
@@ -651,11 +589,3 @@ def _checked_label(label: object) -> str | None:
         return plain or None
     half = _MAX_LABEL_LENGTH // 2
     return f"{plain[: half - 1]}…{plain[-half:]}"
-
-
-def _usable_in_step(argument: Any) -> Any:
-    """Return a copy of a durable collection, or any other argument unchanged.
-
-    A durable collection can be read only during its actor's turns, and steps run outside them.
-    """
-    return argument.copy() if isinstance(argument, DurableCollection) else argument

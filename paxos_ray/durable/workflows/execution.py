@@ -22,8 +22,12 @@ import decimal
 from collections import deque
 from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from contextvars import ContextVar, copy_context
+from functools import partial
+from types import FrameType
 from typing import Any, Final, Protocol
 
+from paxos_ray.durable.code.code_reader import remote_name
+from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.protocol import BATCH_BYTES
 from paxos_ray.durable.data.values import MESSAGE_BYTES
@@ -49,11 +53,18 @@ from paxos_ray.durable.workflows.diagnostics.identity_hints import (
     warn_if_confusable,
 )
 from paxos_ray.durable.workflows.diagnostics.unawaited_steps import UnawaitedSteps
-from paxos_ray.durable.workflows.journal import Entry, OutputRow, Version, name_in
+from paxos_ray.durable.workflows.journal import Entry, Misfit, OutputRow, Version, name_in
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.durable.workflows.replay.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.replay.history import FunctionCheck, History
-from paxos_ray.durable.workflows.replay.step_identity import RecordedDigests
+from paxos_ray.durable.workflows.replay.step_identity import (
+    RecordedDigests,
+    Seen,
+    checksums_of,
+    digest_of,
+    digest_of_call,
+    target_of,
+)
 from paxos_ray.durable.workflows.steps import (
     Attempt,
     Event,
@@ -61,6 +72,7 @@ from paxos_ray.durable.workflows.steps import (
     StepOptions,
     Target,
 )
+from paxos_ray.durable.workflows.stored import Stored
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.errors import NoContext, TooLarge, format_error
@@ -77,16 +89,14 @@ POLLING: Final = (
 )
 """The error message used when the run's loop sets `is_spinning`."""
 
+_MAX_NAME_LENGTH: Final = 80
+
 _OPEN_GENERATOR: Final = (
     "ended before one of its async generators, so the generator's `finally` block has no effect. "
     "Close the generator with contextlib.aclosing"
 )
 
 current_execution: ContextVar[Execution | None] = ContextVar("paxos_ray run", default=None)
-
-
-class Misfit(Exception):
-    """Raised when replayed code does not match the journal."""
 
 
 class ContinueAsNew(BaseException):
@@ -324,6 +334,54 @@ class Execution:
         self.loop.call_exception_handler = _ignore
 
     # -- for the method -------------------------------------------------------------------------
+
+    def ask_for_step(
+        self, call: Call, options: StepOptions, caller: FrameType
+    ) -> Coroutine[Any, Any, Any]:
+        """Compute a call's replay identity and return the coroutine for its step.
+
+        Journals store the name and digest, so they must never change (rule "step identity"). The
+        digest covers plain values, but only the type or name of other objects and functions. Those
+        are therefore also passed to `step`, which compares them during replay.
+        """
+        function, args, kwargs = call
+        args = tuple(map(_usable_in_step, args))
+        if kwargs:
+            kwargs = {keyword: _usable_in_step(value) for keyword, value in kwargs.items()}
+        call = function, args, kwargs
+        target = target_of(function)
+        name = (options.name or options.key or target.name)[:_MAX_NAME_LENGTH]
+        seen = Seen()  # stays empty if the step has a key, because only the key is compared
+        checksums = b""
+        if options.key:
+            digest = digest_of(options.key, self.version)
+        else:
+            digest = digest_of_call(call, self.version, seen)
+            if seen.varies and (recorded := self.recorded_digests):
+                digest = recorded.choose(partial(digest_of, call, self.version))
+            # Checksums let an error say which of several arguments has changed.
+            if self.version >= Version.CONTENTS and len(args) + len(kwargs) > 1:
+                checksums = checksums_of(call, self.version, seen)
+        with_contents = None
+        if seen.by_type and self.reads_contents and self.arguments.can_read(seen.by_type):
+            with_contents = call
+        callables = []
+        if not target.is_repeatable:  # otherwise it is a handle, whose digest covers its full name
+            for _, each in seen.values():
+                if each is function or (callable(each) and not isinstance(each, type)):
+                    callables.append(each)
+
+        if name != target.name:
+            target = target._replace(name=name)
+        if not options.idempotency_keys:  # a handle call is safe to repeat only with a key
+            target = target._replace(is_repeatable=False)
+        if Stored in map(type, (*args, *kwargs.values())) and not remote_name(function):
+            target = target._replace(blocks=True)  # a thread must read the stored values first
+        identity = f"{name}:{digest}"
+        bound = partial(function, *args, **kwargs)
+        coroutine = self.step(identity, bound, target, options, checksums, with_contents, callables)
+        self.unawaited.add(coroutine, name, caller)
+        return coroutine
 
     async def step(
         self,
@@ -717,3 +775,11 @@ class Execution:
 
 def _ignore(details: dict[str, Any]) -> None:
     """Discard an exception from a loop that has been unwound."""
+
+
+def _usable_in_step(argument: Any) -> Any:
+    """Return a copy of a durable collection, or any other argument unchanged.
+
+    A durable collection can be read only during its actor's turns, and steps run outside them.
+    """
+    return argument.copy() if isinstance(argument, DurableCollection) else argument

@@ -8,6 +8,12 @@ from paxos_ray.durable.code.function_origins import PackedOrigin
 from paxos_ray.machines.actors.schema.step_rows import name_in as name_in
 
 
+class Misfit(Exception):
+    """Raised when replayed code does not match the journal."""
+
+    __module__ = "paxos_ray.durable.workflows.execution"  # its name in stored errors
+
+
 class Version:
     """The journal version that introduced each rule."""
 

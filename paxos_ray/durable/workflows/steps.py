@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from types import MethodType
-from typing import Any, Final, NamedTuple, SupportsIndex
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, SupportsIndex
 from zlib import crc32
 
 from paxos_ray.client.home import IslandId
@@ -29,12 +29,14 @@ from paxos_ray.client.tracing import active_api
 from paxos_ray.durable.workflows.attempts.first_arguments import FirstArguments
 from paxos_ray.durable.workflows.attempts.retry_on import no_retry_reason
 from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, LATE, RESULT, Entry
-from paxos_ray.durable.workflows.replay.history import Unfinished
 from paxos_ray.handles.idempotency import StepKeys
 from paxos_ray.machines.actors.schema.holders import tag_of
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.errors import HostCrashed, format_error
 from paxos_ray.machines.user_code.exceptions import pack_raised, raised_here
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.workflows.replay.history import Unfinished
 
 MAX_LOSSES: Final = 10
 """A step fails after this many consecutive hosts die while running it."""

@@ -17,9 +17,7 @@ from paxos_ray.island.stored_launch import history_of
 from paxos_ray.machines.values.checks import flag, native, seconds
 from paxos_ray.released_names import keep_names
 from paxos_ray.storage.archives import layout as archive
-from paxos_ray.storage.archives.encrypted import check_encryption
 from paxos_ray.storage.archives.layout import ArchivedSpan, are_unfinished
-from paxos_ray.storage.archives.writer import TEST_PREFIX
 from paxos_ray.storage.backups.encryption import load_pyrage
 from paxos_ray.storage.disk_space import CONTAINER, IN_CONTAINER, filesystem_of
 from paxos_ray.storage.inventory import RestartPlan
@@ -267,7 +265,11 @@ def check_archive(
                 f"that island with paxos_ray.{call}{shown!r}, archive={shown!r}, hold=False) if it "
                 "is no longer running, or use another place",
             )
+    from paxos_ray.storage.archives.writer import TEST_PREFIX
+
     if are_keys_known:
+        from paxos_ray.storage.archives.encrypted import check_encryption
+
         check_encryption(url, encrypts=bool(settings.encrypt_to))
     check_atomic_writes(url)
     test_file = f"{url}/{TEST_PREFIX}{uuid.uuid4().hex}"

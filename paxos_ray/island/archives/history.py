@@ -10,7 +10,6 @@ archive did.
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import next_epoch
 from paxos_ray.storage.archives.layout import files, folders, spans_in
-from paxos_ray.storage.archives.writer import last_launch_in
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.wire.settings import LaunchHistory, Settings
 from paxos_ray.wire.signing import recovery_count, root_of
@@ -57,6 +56,8 @@ def has_later_restore(url: str, plan: RestartPlan) -> bool:
 
 def is_outdated(url: str, history: LaunchHistory, plan: RestartPlan) -> bool:
     """Return whether the archive has entries missing from these files. Raises `StorageError`."""
+    from paxos_ray.storage.archives.writer import last_launch_in
+
     own = [folder for folder in folders(url) if root_of(folder.republic) == root_of(plan.republic)]
     for folder in reversed(own):
         if folder.republic != plan.republic:

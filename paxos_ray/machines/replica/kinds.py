@@ -1,4 +1,8 @@
-"""The kinds of standard objects."""
+"""The kinds of standard objects.
+
+A replica imports this module while it applies an entry, where a failure would make it diverge. The
+package's own modules load from memory, so these must need no library that the replica does not.
+"""
 
 from collections.abc import Callable
 
@@ -18,7 +22,6 @@ from paxos_ray.machines.standard.rate_limiter import RateLimiter
 from paxos_ray.machines.standard.semaphore import Semaphore
 from paxos_ray.machines.standard.sequence import Sequence
 from paxos_ray.machines.standard.set import Set
-from paxos_ray.machines.stored.tables import TablePlace
 
 STANDARD: tuple[type[Standard], ...] = (
     *(Barrier, Election, Lock, Map, Queue, Semaphore, Sequence),
@@ -34,22 +37,15 @@ KINDS: dict[str, Callable[[], Machine]] = {
 }
 """All kinds, by name."""
 
-NEED_DEPLOYMENT = frozenset({ActorStore.kind})
-"""The kinds that can be created only by deploying a class, which a held island rejects."""
-
-NEED_ROOM = frozenset({"counter", Sequence.kind, ActorStore.kind})
-"""The kinds that a full island does not create. Other kinds check the quota in their methods."""
-
 _LEVEL_BY_KIND = {machine.kind: machine.since for machine in _DECLARED}
 
 
-def new(kind: str, level: int = LEVEL, place: TablePlace | None = None) -> Machine:
+def new(kind: str, level: int = LEVEL) -> Machine:
     """Create an object of the given kind.
 
-    Raises `InvalidArguments` if the kind does not exist at this feature level. If `place` is given,
-    an actor store keeps its large tables in a state file.
+    Raises `InvalidArguments` if the kind does not exist at this feature level.
     """
     known = [name for name in KINDS if _LEVEL_BY_KIND.get(name, FIRST) <= level]
     if kind not in known:
         raise InvalidArguments(f"there is no kind {kind!r}, only {', '.join(known)}")
-    return ActorStore(place) if kind == ActorStore.kind else KINDS[kind]()
+    return KINDS[kind]()

@@ -25,7 +25,6 @@ from paxos_ray.machines.replica.long_queries import (
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
 from paxos_ray.machines.standard.map import Map, prefix_end, read_range
-from paxos_ray.machines.standard.queue import Queue
 from paxos_ray.machines.standard.queue_items import Item, public_item
 from paxos_ray.machines.values.limits import heft_of
 
@@ -150,6 +149,8 @@ def answer_query(replica: Replica, query: Operation) -> Reply | LongAnswer:
     if reply.status is not OK:
         return replica.ask(*query)  # report the error in terms of the original arguments
     if method == PEEK:
+        from paxos_ray.machines.standard.queue import Queue
+
         queue = replica.standard(name, Queue) if len(reply.value) == PIECE else None
         return reply if queue is None else QueueExcerpt(*queue.ahead(), *arguments)
     store = None if reply.value[1] is None else replica.standard(name, Map)

@@ -4,7 +4,7 @@ from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.actors.schema.source_rows import UploadedPiece
@@ -40,7 +40,6 @@ from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.machine import Change, Machine
 from paxos_ray.machines.operations import KEYED, REGISTRY, Operation, kind_in_name, runs_code
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
-from paxos_ray.machines.replica.kinds import KINDS, NEED_DEPLOYMENT, NEED_ROOM, new
 from paxos_ray.machines.replica.message_router import MessageRouter
 from paxos_ray.machines.replica.scheduling import Alarms, HookContexts
 from paxos_ray.machines.replies import ERROR, OK, Reply
@@ -53,16 +52,24 @@ from paxos_ray.machines.standard.base import (
 )
 from paxos_ray.machines.standard.leases import LeasedObject
 from paxos_ray.machines.standard.rate_clock import ClockJump
-from paxos_ray.machines.standard.rate_limiter import RateLimiter
 from paxos_ray.machines.stored.tables import StoredTables, TablePlace
 from paxos_ray.machines.user_code.old_formats.bare_code import has_bare_bytecode
 from paxos_ray.machines.values.argument_kinds import rows_of
+
+if TYPE_CHECKING:
+    from paxos_ray.machines.standard.rate_limiter import RateLimiter
 
 DEPLOYED = "object"
 """The kind of objects that users have deployed."""
 
 RETIRED = ("retired",)
 """The keyless event that is published when an object is removed."""
+
+NEED_DEPLOYMENT = frozenset({ActorStore.kind})
+"""The kinds that can be created only by deploying a class, which a held island rejects."""
+
+NEED_ROOM = frozenset({"counter", "sequence", ActorStore.kind})
+"""The kinds that a full island does not create. Other kinds check the quota in their methods."""
 
 MAX_TICKS = 1_000
 """The maximum ticks per object before each entry. Remaining work waits for the next entry."""
@@ -269,7 +276,7 @@ class ObjectRegistry:
         return Reply(OK, value)
 
     def _new(self, name: str, kind: str, level: int = LEVEL) -> Machine:
-        return new(kind, level, self._place(name))
+        return _new_machine(kind, level, self._place(name))
 
     def _place(self, *name: str) -> TablePlace | None:
         return None if self.stored is None else TablePlace(self.stored, name)
@@ -291,7 +298,7 @@ class ObjectRegistry:
             kind = kind_in_name(method)
             if kind is None:
                 raise unknown_object(name)
-            return new(kind).query(method, arguments)
+            return _new_machine(kind).query(method, arguments)
         try:
             return machine.query(method, arguments)
         except UnknownMethod as error:
@@ -395,7 +402,7 @@ class ObjectRegistry:
         present = self._kinds.get(name)
         if present is not None and present != kind:
             raise _wrong_kind(name, present, kind)
-        machine = new(kind, level)
+        machine = _new_machine(kind, level)
         if present is None and kind in NEED_DEPLOYMENT:
             raise InvalidArguments("durable actors are created by deploying their class")
         if present is None:
@@ -549,7 +556,7 @@ class ObjectRegistry:
         """Return each object's kind, sorted by object name."""
         return dict(sorted(self._kinds.items()))
 
-    def _add(self, name: str, kind: str, machine: Machine | DeployedObject) -> None:
+    def _add(self, name: str, kind: str, machine: Any) -> None:
         self._kinds[name] = kind
         self._note_change(name)
         if isinstance(machine, DeployedObject):
@@ -561,7 +568,7 @@ class ObjectRegistry:
                 self.without_class[name] = machine
         else:
             self._machines[name] = machine
-            if isinstance(machine, RateLimiter):
+            if kind == "rate_limiter":
                 self._rate_limiters[name] = machine
         self.messages.note_created(name, machine)
         if _has_hook(machine, "session_ended"):
@@ -731,9 +738,10 @@ class ObjectRegistry:
                     deployed.upgrades = UpgradeHistory.parse(state.get("upgrades", ((), ())))
                     self._add(name, kind, deployed)
                     continue
-                if kind not in KINDS:
-                    raise InvalidSnapshot(f"there is no kind {kind!r}")
-                machine = self._new(name, kind)
+                try:
+                    machine = self._new(name, kind)
+                except InvalidArguments:
+                    raise InvalidSnapshot(f"there is no kind {kind!r}") from None
                 machine.restore(state)
                 self._add(name, kind, machine)
 
@@ -756,6 +764,15 @@ class ObjectRegistry:
         """Return the deterministic timer fields of every object that has timers."""
         timed = sorted(name for name, deployed in self._deployed.items() if deployed.timers)
         return {name: self._deployed[name].timers.deterministic_part() for name in timed}
+
+
+def _new_machine(kind: str, level: int = LEVEL, place: TablePlace | None = None) -> Machine:
+    """See `kinds.new`. With `place`, an actor store keeps its large tables in a state file."""
+    if kind == ActorStore.kind and level >= ActorStore.since:
+        return ActorStore(place)
+    from paxos_ray.machines.replica import kinds
+
+    return kinds.new(kind, level)
 
 
 def _has_hook(machine: Any, hook: str) -> bool:

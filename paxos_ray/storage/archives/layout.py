@@ -28,7 +28,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from io import BytesIO
 from pathlib import Path
 from typing import NamedTuple
@@ -226,7 +226,8 @@ def _file_of(folder: ArchiveFolder, kind: str, names: list[re.Match[str]]) -> Ar
 
 
 def _time_of(text: str) -> datetime:
-    return datetime.strptime(text, _TIME_FORMAT).replace(tzinfo=UTC)
+    # `strptime` would import a module, and this can first run at exit.
+    return datetime.fromisoformat(f"{text[:15]}.{text[15:]}Z")
 
 
 def states(listed: Iterable[ArchiveFile]) -> list[ArchiveFile]:

@@ -39,8 +39,7 @@ from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.states.state_pickling import state_digest
 from paxos_ray.durable.workflows.activation.effects import Effects
 from paxos_ray.durable.workflows.activation.reaction import Answer
-from paxos_ray.durable.workflows.execution import Misfit
-from paxos_ray.durable.workflows.journal import Entry, ends_with_retry
+from paxos_ray.durable.workflows.journal import Entry, Misfit, ends_with_retry
 from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.replay.replay import Replay
 from paxos_ray.machines.actors.schema.run_rows import RUNNING, WAITING

@@ -7,6 +7,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.durable.checking.release import Release
+from paxos_ray.durable.source import second_import
 from paxos_ray.durable.source.transfer import download
 from paxos_ray.testing.local.service import LocalService
 from tests.durable.source.projects import Project
@@ -36,7 +37,7 @@ class Order:
 def project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
-    monkeypatch.setattr("paxos_ray.durable.deploy.plans.check_second_import", lambda *_: None)
+    monkeypatch.setattr(second_import, "check_second_import", lambda *_: None)
     project = Project(tmp_path)
     project.write({"till/orders.py": ORDERS, "common/prices.py": "PRICE = 1"})
     yield project

@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos_ray.durable.deploy import plans
+from paxos_ray.durable.source import second_import
 from paxos_ray.machines.user_code.applications import Application
 from paxos_ray.machines.user_code.by_value import Catalogue, pack
 from paxos_ray.machines.user_code.changed_classes import unpack_result
@@ -62,7 +62,7 @@ PAGE = "Page[list[Item]](key='', content=[Item(key='')])"
 @pytest.fixture(autouse=True)
 def _quick_deployments_with_a_key(monkeypatch):
     monkeypatch.setenv("SHOP_KEY", "sk-secret")
-    monkeypatch.setattr(plans, "check_second_import", lambda *_: None)
+    monkeypatch.setattr(second_import, "check_second_import", lambda *_: None)
 
 
 def release(project, value, field=""):

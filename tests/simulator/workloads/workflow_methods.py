@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from paxos_ray.client.home import IslandId
-from paxos_ray.durable.workflow_contexts import RunContext
+from paxos_ray.durable.workflow_contexts.run import RunContext
 from paxos_ray.durable.workflows.api import StepCaller, step
 from paxos_ray.durable.workflows.execution import ContinueAsNew
 from paxos_ray.handles.sending import Message

@@ -30,8 +30,7 @@ from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate, TurnKind
 from paxos_ray.durable.runtime.detached.attempt_watch import AttemptWatch, name_of
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
-from paxos_ray.durable.workflows.execution import Misfit
-from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, RETRY, Entry
+from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, RETRY, Entry, Misfit
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.rows import unchecked

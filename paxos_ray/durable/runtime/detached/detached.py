@@ -41,7 +41,6 @@ from paxos_ray.durable.runtime.step_processes import NO_IMPORT, OTHER_FILES, Ste
 from paxos_ray.durable.runtime.steps.step_runner import StepRunner
 from paxos_ray.durable.source.loading import ImportFailed, install
 from paxos_ray.durable.workflows.diagnostics.other_islands import warn_of_abandoning
-from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.journal import (
     ERROR,
     FAILED_ATTEMPT,
@@ -49,6 +48,7 @@ from paxos_ray.durable.workflows.journal import (
     RESULT,
     STARTED,
     Entry,
+    Misfit,
     name_in,
 )
 from paxos_ray.durable.workflows.processes import Process

@@ -20,8 +20,8 @@ from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.activation.effects import Effects
 from paxos_ray.durable.workflows.activation.inbox import Inbox
 from paxos_ray.durable.workflows.client.request_names import REQUEST_MARK, request_id_in
-from paxos_ray.durable.workflows.execution import ContinueAsNew, Execution, Misfit
-from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.durable.workflows.execution import ContinueAsNew, Execution
+from paxos_ray.durable.workflows.journal import Entry, Misfit
 from paxos_ray.machines.actors.schema.run_rows import FAILED
 from paxos_ray.machines.errors import InvalidArguments, WrongRunState, format_error
 

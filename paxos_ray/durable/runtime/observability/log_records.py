@@ -12,7 +12,6 @@ from threading import get_ident
 from typing import Any, NamedTuple
 
 from paxos_ray.durable.context import ActorContext
-from paxos_ray.durable.workflow_contexts import RunContext, StepContext
 from paxos_ray.durable.workflows.diagnostics.log_sources import REPLAY_SUFFIX, mark_of
 from paxos_ray.durable.workflows.diagnostics.marked_lines import with_mark
 from paxos_ray.machines.context import current_context
@@ -44,10 +43,7 @@ class _Attributes(NamedTuple):
 
 def current_mark() -> str:
     """Return the current run's mark, or an empty string outside a workflow or step."""
-    context = current_context.get()
-    if isinstance(context, RunContext):
-        return mark_of(context._execution.seed) + (REPLAY_SUFFIX if context.is_replaying else "")
-    return mark_of(context._attempt.step.seed) if isinstance(context, StepContext) else ""
+    return _attributes().paxos_mark
 
 
 def _attributes() -> _Attributes:
@@ -60,14 +56,21 @@ def _attributes() -> _Attributes:
         return _Attributes()
     group = escaped(context._group.name)
     key = escaped(str(context.key))
-    mark = current_mark()
+    if type(context) is ActorContext:
+        return _Attributes(group, key)
+    from paxos_ray.durable.workflow_contexts.run import RunContext
+
     if isinstance(context, RunContext):
         tenant = escaped(context._execution.tenant)
+        mark = mark_of(context._execution.seed) + (REPLAY_SUFFIX if context.is_replaying else "")
         return _Attributes(group, key, escaped(context.run_id), tenant, paxos_mark=mark)
+    from paxos_ray.durable.workflow_contexts.step import StepContext
+
     if isinstance(context, StepContext):
         step = context._attempt.step
         run_id = escaped(context.run_id)
         tenant = escaped(step.tenant)
+        mark = mark_of(step.seed)
         return _Attributes(group, key, run_id, tenant, escaped(step.key), context.attempt, mark)
     return _Attributes(group, key)
 

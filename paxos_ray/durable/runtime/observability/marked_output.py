@@ -14,7 +14,7 @@ from functools import cache
 from typing import Any, Final, TextIO
 
 from paxos_ray.durable.runtime.observability.log_records import current_mark, is_muted
-from paxos_ray.durable.workflow_contexts import StepContext
+from paxos_ray.durable.workflow_contexts.step import StepContext
 from paxos_ray.durable.workflows.diagnostics.marked_lines import MAX_LINE_BYTES, with_mark
 from paxos_ray.machines.context import current_context
 from paxos_ray.system.fork_safety import ForkStep, on_fork

@@ -15,12 +15,13 @@ from typing import Any
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
-from paxos_ray.durable.runtime.loaded_run import LoadedRun, timeout_suspended
+from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.state.storing import Instance
+from paxos_ray.durable.runtime.workers import timeout_suspended
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.client.request_names import describe_signal
-from paxos_ray.durable.workflows.execution import Execution, Misfit
-from paxos_ray.durable.workflows.journal import Version
+from paxos_ray.durable.workflows.execution import Execution
+from paxos_ray.durable.workflows.journal import Misfit, Version
 from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.replay.replay import Replay
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest, StoredItem

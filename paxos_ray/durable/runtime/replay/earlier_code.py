@@ -14,8 +14,7 @@ from paxos_ray.durable.code.late_imports import outdated_imports
 from paxos_ray.durable.data.deployment_fields import Deployed, source_of
 from paxos_ray.durable.runtime.import_waits import FIRST_DELAY_S, ImportPending
 from paxos_ray.durable.runtime.runner import Runner
-from paxos_ray.durable.source.loading import ImportFailed
-from paxos_ray.durable.workflows.execution import Misfit
+from paxos_ray.durable.workflows.journal import Misfit
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.errors import InvalidClass, format_error
@@ -46,6 +45,8 @@ class _Import(threading.Thread):
         self.error = ""
 
     def run(self) -> None:
+        from paxos_ray.durable.source.loading import ImportFailed
+
         try:
             self.runner = self._load()
         except Exception as error:  # noqa: BLE001 - the waiting runs report it
@@ -138,6 +139,8 @@ class EarlierCode:
                 f"{subject}, whose functions import `{'`, `'.join(modules)}` in their bodies. That "
                 f"file has changed since, or is gone. {_ADVICE}; or deploy with the earlier file"
             )
+        from paxos_ray.durable.source.loading import ImportFailed
+
         settings = {
             "state_bytes": current["state_bytes"],
             "cache_bytes": current["cache_bytes"],

@@ -22,9 +22,10 @@ from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate
 from paxos_ray.durable.runtime.diagnostics.run_errors import error_of, note_for, pause_or_fail
 from paxos_ray.durable.runtime.import_waits import ImportPending
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
-from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, timeout_suspended
+from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard
 from paxos_ray.durable.runtime.replay.checked_replay import after_migration, check_detached
-from paxos_ray.durable.workflows.execution import Misfit
+from paxos_ray.durable.runtime.workers import timeout_suspended
+from paxos_ray.durable.workflows.journal import Misfit
 from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.machines.actors.schema.failure_messages import pinned_version
 from paxos_ray.machines.actors.schema.run_rows import (

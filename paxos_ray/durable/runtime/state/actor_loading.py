@@ -31,9 +31,8 @@ from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.durable.runtime.actor_loops import ActorLoops
 from paxos_ray.durable.runtime.event_loops import discard
 from paxos_ray.durable.runtime.hooks import call_within
-from paxos_ray.durable.runtime.loaded_run import timeout_suspended
-from paxos_ray.durable.runtime.replay.checked_replay import with_changes
 from paxos_ray.durable.runtime.state.storing import Instance, StateWriter
+from paxos_ray.durable.runtime.workers import timeout_suspended
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_buffers import Buffers
 from paxos_ray.durable.states.state_pickling import state_digest
@@ -355,6 +354,8 @@ class ActorMigration:
 
         def read(request: PageRequest) -> ItemsPage:
             page = runner.read_items(turn, request)
+            from paxos_ray.durable.runtime.replay.checked_replay import with_changes
+
             return with_changes(page, request.collection, pending.outcome)
 
         instance.collections.reader = read

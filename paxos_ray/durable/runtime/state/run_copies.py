@@ -19,7 +19,7 @@ from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.turns.failures import failure
 from paxos_ray.durable.host.turns.turn_results import NOT_BEGUN, Outcome, RunCopy
 from paxos_ray.durable.runtime.import_waits import ImportPending
-from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, timeout_suspended
+from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard
 from paxos_ray.durable.runtime.observability.log_records import muted
 from paxos_ray.durable.runtime.replay.checked_replay import (
     CheckedReplay,
@@ -27,11 +27,11 @@ from paxos_ray.durable.runtime.replay.checked_replay import (
     with_changes,
 )
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.workers import timeout_suspended
 from paxos_ray.durable.states.state_buffers import stored_state
 from paxos_ray.durable.states.state_copies import StateCopier, copy_limit
 from paxos_ray.durable.states.state_splitting import Packed
-from paxos_ray.durable.workflows.execution import Misfit
-from paxos_ray.durable.workflows.journal import BEGIN
+from paxos_ray.durable.workflows.journal import BEGIN, Misfit
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.machines.actors.schema.item_rows import EVERYTHING, ItemsPage, PageRequest, size_of

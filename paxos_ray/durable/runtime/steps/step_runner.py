@@ -49,8 +49,9 @@ from paxos_ray.durable.runtime.steps.step_loop import Awaiting, current_awaiting
 from paxos_ray.durable.runtime.steps.step_outcomes import StepOutcomes
 from paxos_ray.durable.runtime.steps.step_tasks import StepTasks
 from paxos_ray.durable.unstored.numeric_settings import TORCH, GradientMode, gradient_mode
-from paxos_ray.durable.workflow_contexts import RunContext, StepContext
 from paxos_ray.durable.workflow_contexts.changed_calls import ChangedCalls
+from paxos_ray.durable.workflow_contexts.run import RunContext
+from paxos_ray.durable.workflow_contexts.step import StepContext
 from paxos_ray.durable.workflows.diagnostics.other_islands import warn_of_overtaking
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.journal import (
