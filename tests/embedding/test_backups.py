@@ -11,6 +11,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import IslandHeld, NotStored, StorageError, TimersPending, ValuesMissing
+from paxos_ray.citizen import on_ray
 from paxos_ray.citizen.snapshots import chunks, sender, stream
 from paxos_ray.embedding import embed as embed_module
 from paxos_ray.storage.archives import writer as archive_writer
@@ -31,8 +32,8 @@ class Order:
 
 @pytest.fixture
 def no_object_store(monkeypatch):
-    monkeypatch.setattr(chunks, "_ray_put", None)
-    monkeypatch.setattr(chunks, "_ray_get", None)
+    monkeypatch.setattr(on_ray, "put", None)
+    monkeypatch.setattr(on_ray, "get", None)
 
 
 @pytest.fixture
