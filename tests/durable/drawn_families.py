@@ -26,7 +26,7 @@ import pytest
 import paxos_ray
 from paxos_ray import Limit, testing
 from paxos_ray.cli import cluster
-from paxos_ray.cli.commands import run_filters
+from paxos_ray.cli.commands import run_filters, targets
 from paxos_ray.cli.commands import runs as commands
 from paxos_ray.cli.commands.run_filters import State
 from paxos_ray.durable.workflows.reports import RunStatus
@@ -319,7 +319,7 @@ class Trial:
             redirect_stderr(output),
         ):
             patch.setattr(cluster, "running", nullcontext)
-            patch.setattr(run_filters, "find_actors", lambda *_: self._groups[group])
+            patch.setattr(targets, "find_actors", lambda *_: self._groups[group])
             patch.setattr(run_filters, "can_ask", lambda: True)
             patch.setattr(run_filters, "confirm", lambda _: confirm())
             if self._has_many_runs:
@@ -327,7 +327,8 @@ class Trial:
                 pause = nullcontext(lambda _: self._island.advance(0))
                 patch.setattr(bulk, "display", lambda *_: pause)
             try:
-                command(self._island.name, group, filters=run_filters.Filters(**filters), **options)
+                target = run_filters.RunSelection(name=self._island.name, group=group)
+                command(target, filters=run_filters.Filters(**filters), **options)
             finally:
                 self.log.append(f"  > {' '.join(output.getvalue().split())}")
 

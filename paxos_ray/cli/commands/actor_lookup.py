@@ -35,6 +35,7 @@ Group = Annotated[str, typer.Argument(metavar="GROUP", help="The name of the act
 Key = Annotated[
     str, typer.Argument(metavar="KEY", help="The actor key; a string unless --key-type is set.")
 ]
+RunId = Annotated[str, typer.Argument(metavar="ID", help="The run ID.")]
 OfType = Annotated[
     KeyType,
     typer.Option("--key-type", metavar="TYPE", help="The key type: text, integer or uuid."),
@@ -90,21 +91,6 @@ def find_actors(name: str, group: str, timeout: float, key: ActorKey | None = No
     if key is not None:
         within(timeout, partial(_suggest_key_type, actors, key))
     return actors
-
-
-def find_method(name: str, group: str, key: ActorKey, method: str, timeout: float) -> Any:
-    """Look up an actor's public method. Raises `CommandError`."""
-    actors = find_actors(name, group, timeout, key)
-    if method.startswith("_"):
-        raise CommandError(f"{method!r} is not a public method", Exit.REFUSED)
-    # Avoid `getattr`, because the handle has its own `call` method. Looking up an unknown name asks
-    # the island for newer code.
-    return within(timeout, partial(actors[key].__getattr__, method))
-
-
-def actor_json(name: str, group: str, key: ActorKey) -> dict[str, Any]:
-    """Return the JSON fields that identify an actor."""
-    return {"island": name, "group": group, **key_json(key)}
 
 
 def _suggest_key_type(actors: Actors[Any], key: ActorKey) -> None:

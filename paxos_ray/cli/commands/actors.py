@@ -3,38 +3,36 @@
 import math
 import sys
 from collections.abc import Iterator
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from paxos_ray.cli import cluster, folders, secret
+from paxos_ray.cli import cluster, folders
 from paxos_ray.cli.commands.actor_lookup import (
     ActorKey,
     Group,
     Key,
     KeyType,
     OfType,
-    actor_json,
     find_actors,
-    find_method,
     key_json,
     parse_key,
     type_of,
     within,
 )
 from paxos_ray.cli.commands.actor_output import inspection_json, inspection_lines, show_activity
+from paxos_ray.cli.commands.targets import ActorTarget, IslandTarget
 from paxos_ray.cli.commands.values import (
     Arguments,
     Exact,
     IdempotencyKey,
     MethodName,
     parse_argument,
-    print_result,
     result_of,
     value_json,
-    value_text,
 )
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import (
@@ -52,7 +50,6 @@ from paxos_ray.cli.output.render import (
     print_json,
     print_row,
     print_table,
-    print_value,
     say,
     to_json,
 )
@@ -71,19 +68,17 @@ if TYPE_CHECKING:
 _PAGE_ITEMS = 200
 
 
-def ls(
-    name: IslandName, address: Address = None, timeout: Timeout = TIMEOUT_S, as_json: Json = False
-) -> None:
+def ls(target: IslandTarget) -> None:
     """List the groups of durable actors, with their hosts and messages."""
-    with cluster.running(address):
-        groups = secret.attach(name).status(timeout_s=timeout).actors
-    if as_json:
-        print_json({"island": name, "actors": [actors_json(group) for group in groups]})
+    with target.attached() as island:
+        groups = island.status(timeout_s=target.timeout).actors
+    if target.as_json:
+        target.print_json(actors=[actors_json(group) for group in groups])
     elif groups:
         notes = [note for group in groups for note in group_notes(group)]
-        print_table(f"{name}: durable actors", actors_table(groups), notes)
+        print_table(f"{target.name}: durable actors", actors_table(groups), notes)
     else:
-        say(f"Island {name!r} has no durable actors.")
+        say(f"Island {target.name!r} has no durable actors.")
 
 
 def keys(
@@ -125,28 +120,20 @@ def keys(
             print_row(*([to_json(key_json(key))] if as_json else row))
 
 
-def inspect(
-    name: IslandName,
-    group: Group,
-    actor: Key,
-    key_type: OfType = KeyType.TEXT,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
-) -> None:
+def inspect(target: ActorTarget) -> None:
     """Show an actor's attributes, running turn, run, timers and waiting messages.
 
     This does not create the actor, run any of its code, or require a host.
     """
-    key = parse_key(actor, key_type)
-    with cluster.running(address):
-        found = within(timeout, partial(find_actors(name, group, timeout, key).inspect, key))
+    key = target.key
+    with target.actors(key) as actors:
+        found = target.call(actors.inspect, key)
     if found is None:
-        raise CommandError(f"{group!r} has no actor with the key {key!r}", Exit.REFUSED)
-    if as_json:
-        print_json({"island": name, "group": group, **inspection_json(found)})
+        raise CommandError(f"{target.group!r} has no actor with the key {key!r}", Exit.REFUSED)
+    if target.as_json:
+        target.print_json(**inspection_json(found))
     else:
-        for line in inspection_lines(group, found):
+        for line in inspection_lines(target.group, found):
             print_row(line)
 
 
@@ -220,40 +207,27 @@ def activity(
 
 
 def call(
-    name: IslandName,
-    group: Group,
-    actor: Key,
+    target: ActorTarget,
     method: MethodName,
     arguments: Arguments = None,
-    key_type: OfType = KeyType.TEXT,
     exact: Exact = False,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Call an actor method and print the result.
 
     The first call creates the actor. --exact applies to the arguments, not the key.
     """
-    key = parse_key(actor, key_type)
     values = [parse_argument(argument, exact) for argument in arguments or ()]
-    with cluster.running(address):
-        bound = find_method(name, group, key, method, timeout)
-        folders.require_program(name, "calling an actor")
+    with target.method(method) as bound:
+        folders.require_program(target.name, "calling an actor")
         response = bound.options(idempotency_key=idempotency_key).remote(*values)
-        got_text = bool(values) and not exact
-        value = result_of(response, f"{group}[{key!r}].{method}", timeout, got_text)
-    if as_json:
-        print_json({**actor_json(name, group, key), "method": method, **value_json(value)})
-    elif value is not None:
-        print_value(value_text(value))
+        called = f"{target.group}[{target.key!r}].{method}"
+        value = result_of(response, called, target.timeout, bool(values) and not exact)
+    target.print_value(value, method=method)
 
 
 def send(
-    name: IslandName,
-    group: Group,
-    actor: Key,
+    target: ActorTarget,
     method: MethodName,
     arguments: Arguments = None,
     delay: Annotated[
@@ -262,11 +236,7 @@ def send(
             "--delay", min=0.001, metavar="SECONDS", help="Deliver the message after this delay."
         ),
     ] = None,
-    key_type: OfType = KeyType.TEXT,
     exact: Exact = False,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Send a message to an actor.
@@ -274,72 +244,46 @@ def send(
     Exits as soon as the message is in the log, without waiting for the method to run. --exact
     applies to the arguments, not the key.
     """
-    key = parse_key(actor, key_type)
     values = [parse_argument(argument, exact) for argument in arguments or ()]
     if delay is not None and math.isinf(1000 * delay):
         raise typer.BadParameter(f"{delay} is too long.", param_hint="'--delay'")
     delay_ms = None if delay is None else round(1000 * delay)
-    with cluster.running(address):
-        bound = find_method(name, group, key, method, timeout)
+    with target.method(method) as bound:
         bound = bound.options(idempotency_key=idempotency_key, delay_ms=delay_ms)
-        bound.send.remote(*values).result(timeout)
-    if as_json:
-        print_json({**actor_json(name, group, key), "method": method})
+        bound.send.remote(*values).result(target.timeout)
+    target.report(method=method)
 
 
-def cancel(
-    name: IslandName,
-    group: Group,
-    actor: Key,
-    key_type: OfType = KeyType.TEXT,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
-) -> None:
+def cancel(target: ActorTarget) -> None:
     """Cancel an actor's running method. Print 1 if there was one, otherwise 0.
 
     The turn's changes are discarded: a call fails, and a message becomes a dead message. To cancel
     a workflow, use `runs cancel`.
     """
-    key = parse_key(actor, key_type)
-    with cluster.running(address):
-        actors = find_actors(name, group, timeout, key)
-        cancelled = 0 if folders.lacks_program(name) else int(actors.cancel(key, timeout_s=timeout))
-    print_result(as_json, cancelled, **actor_json(name, group, key), cancelled=cancelled)
+    with target.actors(target.key) as actors:
+        is_stopped = folders.lacks_program(target.name)
+        cancelled = 0 if is_stopped else int(actors.cancel(target.key, timeout_s=target.timeout))
+    target.print_result(cancelled, cancelled=cancelled)
 
 
 def drop(
-    name: IslandName,
-    group: Group,
-    actor: Key,
+    target: ActorTarget,
     id: Annotated[str, typer.Argument(metavar="ID", help="The message ID shown by `inspect`.")],
-    key_type: OfType = KeyType.TEXT,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
 ) -> None:
     """Delete a message that is waiting for an actor."""
-    key = parse_key(actor, key_type)
-    with cluster.running(address):
-        actors = find_actors(name, group, timeout, key)
-        folders.require_program(name, "dropping a waiting message")
-        if not actors.drop_waiting(key, id, timeout_s=timeout):
-            raise CommandError(f"no message {id!r} is waiting for {group}[{key!r}]", Exit.REFUSED)
-    if as_json:
-        print_json({**actor_json(name, group, key), "id": id})
+    with target.actors(target.key) as actors:
+        folders.require_program(target.name, "dropping a waiting message")
+        if not actors.drop_waiting(target.key, id, timeout_s=target.timeout):
+            actor = f"{target.group}[{target.key!r}]"
+            raise CommandError(f"no message {id!r} is waiting for {actor}", Exit.REFUSED)
+    target.report(id=id)
 
 
 def delete(
-    name: IslandName,
-    group: Group,
-    actor: Key,
+    target: ActorTarget,
     force: Annotated[
         bool, typer.Option("--force", help="Cancel the running turn and all waiting work.")
     ] = False,
-    key_type: OfType = KeyType.TEXT,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
 ) -> None:
     """Delete an actor and its timers. Print 1 if it existed, otherwise 0.
 
@@ -347,34 +291,28 @@ def delete(
     code. A later call or message creates a new actor. To also remove its runs, messages and stored
     results, use `actors erase`.
     """
-    key = parse_key(actor, key_type)
-    with cluster.running(address):
-        actors = find_actors(name, group, timeout, key)
-        folders.require_program(name, "deleting an actor")
-        deleted = int(within(timeout, lambda: key in actors))
-        actors.delete(key, force=force, timeout_s=timeout)
-    print_result(as_json, deleted, **actor_json(name, group, key), deleted=deleted)
+    with target.actors(target.key) as actors:
+        folders.require_program(target.name, "deleting an actor")
+        deleted = int(target.call(lambda: target.key in actors))
+        actors.delete(target.key, force=force, timeout_s=target.timeout)
+    target.print_result(deleted, deleted=deleted)
 
 
-def erase(
-    name: IslandName,
-    group: Group,
-    actor: Key,
-    key_type: OfType = KeyType.TEXT,
-    address: Address = None,
-    timeout: Timeout = 300.0,
-    as_json: Json = False,
-) -> None:
+@dataclass(frozen=True, kw_only=True)
+class _ErasedActor(ActorTarget):
+    timeout: Timeout = 300.0
+
+
+def erase(target: _ErasedActor) -> None:
     """Erase an actor and its runs, messages and stored results. Print 1 if any existed, otherwise
     0.
 
     Work in progress is cancelled. The actor's idempotency keys still prevent duplicates, but any
     new call creates a new actor. If the command is interrupted, run it again.
     """
-    key = parse_key(actor, key_type)
-    with cluster.running(address):
-        erased = int(find_actors(name, group, timeout, key).erase(key, timeout_s=timeout))
-    print_result(as_json, erased, **actor_json(name, group, key), erased=erased)
+    with target.actors(target.key) as actors:
+        erased = int(actors.erase(target.key, timeout_s=target.timeout))
+    target.print_result(erased, erased=erased)
 
 
 def scale(

@@ -11,10 +11,9 @@ import paxos_ray
 from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands import islands
 from paxos_ray.cli.commands.launch_options import EncryptTo, LaunchOptions
-from paxos_ray.cli.commands.registration import After
+from paxos_ray.cli.commands.targets import IslandTarget
 from paxos_ray.cli.exit_codes import Exit
 from paxos_ray.cli.options import (
-    TIMEOUT_S,
     Address,
     IslandName,
     Json,
@@ -142,11 +141,9 @@ def restore(
         str,
         typer.Argument(metavar="BACKUP", help="The path or URL of a backup or an archive."),
     ],
-    options: LaunchOptions,
     storage: Annotated[
         str | None,
         storage_directory("Store the island in this directory on its nodes' disks."),
-        After("record"),
     ] = None,
     at: Annotated[
         str | None,
@@ -156,7 +153,6 @@ def restore(
             help="The point to restore from an archive: a time such as '2026-01-31 15:00', or a "
             "log position such as 5/17. Defaults to the latest.",
         ),
-        After("storage_shared"),
     ] = None,
     accept_loss: Annotated[
         bool,
@@ -165,7 +161,6 @@ def restore(
             help="Continue even if rows or large values are missing, or if archived calls that "
             "originally succeeded now fail, for example because a module has changed.",
         ),
-        After("quota"),
     ] = False,
     hold: Annotated[
         bool | None,
@@ -175,9 +170,10 @@ def restore(
             help="Hold hosts, timers and messages until `release`, so that you can inspect past "
             "state. With neither option, they start, with a warning if any are pending.",
         ),
-        After("accept_loss"),
     ] = None,
     decrypt_with: DecryptWith = None,
+    *,
+    options: LaunchOptions,
 ) -> None:
     """Launch an island from a backup or an archive.
 
@@ -195,21 +191,14 @@ def restore(
     islands.run(name, options.citizens, arguments, options.address, options.as_json)
 
 
-def release(
-    name: IslandName, address: Address = None, timeout: Timeout = TIMEOUT_S, as_json: Json = False
-) -> None:
+def release(target: IslandTarget) -> None:
     """Resume an island that was restored with --hold.
 
     Its hosts start, its timers fire and its messages are delivered. Everything that came due in the
     meantime happens immediately. This cannot be undone.
     """
-    with cluster.running(address):
-        island = secret.attach(name)
-        folders.require_program(name, "a release", "start it, and pass hold=False to embed")
-        was_held = island.release(timeout_s=timeout)
-    if as_json:
-        print_json({"island": name, "was_held": was_held})
-    elif was_held:
-        say(f"The island {name} is released: its hosts, timers and messages start now.")
-    else:
-        say(f"The island {name} is not held.")
+    with target.attached() as island:
+        folders.require_program(target.name, "a release", "start it, and pass hold=False to embed")
+        was_held = island.release(timeout_s=target.timeout)
+    state = "released: its hosts, timers and messages start now" if was_held else "not held"
+    target.report(f"The island {target.name} is {state}.", was_held=was_held)

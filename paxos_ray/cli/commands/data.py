@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from paxos_ray.cli import cluster, folders, secret
+from paxos_ray.cli.commands.targets import IslandTarget
 from paxos_ray.cli.commands.values import (
     Arguments,
     Exact,
@@ -12,7 +13,6 @@ from paxos_ray.cli.commands.values import (
     MethodName,
     parse_argument,
     parse_value,
-    print_result,
     result_of,
     value_json,
     value_text,
@@ -23,7 +23,6 @@ from paxos_ray.cli.options import (
     TIMEOUT_S,
     Address,
     IslandName,
-    Json,
     Timeout,
     json_lines,
     number,
@@ -32,7 +31,6 @@ from paxos_ray.cli.options import (
 from paxos_ray.cli.output.advice import quoted_command
 from paxos_ray.cli.output.render import (
     cell,
-    print_json,
     print_row,
     print_table,
     print_value,
@@ -55,30 +53,23 @@ Value = Annotated[str, typer.Argument(metavar="VALUE", help="The value; a string
 # -- maps ------------------------------------------------------------------------------------
 
 
-def get(
-    name: IslandName,
-    map: MapName,
-    key: Key,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
-) -> None:
+def get(target: IslandTarget, map: MapName, key: Key) -> None:
     """Print the value of a key."""
-    with cluster.running(address):
-        entry = secret.attach(name).map(map).entry(key, timeout_s=timeout)
+    with target.attached() as island:
+        entry = island.map(map).entry(key, timeout_s=target.timeout)
     if entry is None:
-        raise CommandError(f"map {map!r} of island {name!r} has no key {key!r}", Exit.REFUSED)
-    value, version, *_ = entry
-    if as_json:
-        print_json(
-            {"island": name, "map": map, "key": key, "version": version, **value_json(value)}
+        raise CommandError(
+            f"map {map!r} of island {target.name!r} has no key {key!r}", Exit.REFUSED
         )
+    value, version, *_ = entry
+    if target.as_json:
+        target.print_json(map=map, key=key, version=version, **value_json(value))
     else:
         print_value(value_text(value))
 
 
 def put(
-    name: IslandName,
+    target: IslandTarget,
     map: MapName,
     key: Key,
     value: Value,
@@ -87,33 +78,29 @@ def put(
         typer.Option("--ttl", min=0.001, metavar="SECONDS", help="Delete the key after this time."),
     ] = None,
     exact: Exact = False,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
 ) -> None:
     """Set a key's value and print its new version."""
     parsed, ttl_ms = parse_value(value, exact), None if ttl is None else round(1000 * ttl)
-    with cluster.running(address):
-        version = secret.attach(name).map(map).put(key, parsed, ttl_ms, timeout_s=timeout)
-    print_result(as_json, version, island=name, map=map, key=key, version=version)
+    with target.attached() as island:
+        version = island.map(map).put(key, parsed, ttl_ms, timeout_s=target.timeout)
+    target.print_result(version, map=map, key=key, version=version)
 
 
 def delete(
-    name: IslandName,
+    target: IslandTarget,
     map: MapName,
     key: Key,
     prefix: Annotated[
         bool, typer.Option("--prefix", help="Delete all keys that start with KEY.")
     ] = False,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
 ) -> None:
     """Delete a key and print the number of keys deleted."""
-    with cluster.running(address):
-        found = secret.attach(name).map(map)
-        deleted = int((found.delete_prefix if prefix else found.delete)(key, timeout_s=timeout))
-    print_result(as_json, deleted, island=name, map=map, deleted=deleted)
+    with target.attached() as island:
+        found = island.map(map)
+        deleted = int(
+            (found.delete_prefix if prefix else found.delete)(key, timeout_s=target.timeout)
+        )
+    target.print_result(deleted, map=map, deleted=deleted)
 
 
 def ls(
@@ -174,7 +161,7 @@ def _change_row(change: Change, as_json: bool) -> list[object]:
 
 
 def put_item(
-    name: IslandName,
+    target: IslandTarget,
     queue: QueueName,
     value: Value,
     priority: Annotated[
@@ -184,9 +171,6 @@ def put_item(
         ),
     ] = 0,
     exact: Exact = False,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Add an item to a queue and print its ID.
@@ -194,45 +178,33 @@ def put_item(
     Waits if the queue is full.
     """
     parsed = parse_value(value, exact)
-    with cluster.running(address):
-        put = secret.attach(name).queue(queue).put.options(idempotency_key=idempotency_key)
-        id = put(parsed, priority, timeout_s=timeout)
-    print_result(as_json, id, island=name, queue=queue, id=id)
+    with target.attached() as island:
+        put = island.queue(queue).put.options(idempotency_key=idempotency_key)
+        id = put(parsed, priority, timeout_s=target.timeout)
+    target.print_result(id, queue=queue, id=id)
 
 
-def take(
-    name: IslandName,
-    queue: QueueName,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
-) -> None:
+def take(target: IslandTarget, queue: QueueName) -> None:
     """Take an item from a queue and print it.
 
     Waits if the queue is empty. The item is removed after it has been printed.
     """
-    with cluster.running(address):
-        found = secret.attach(name).queue(queue)
-        taken = found.take(timeout_s=timeout)
-        if as_json:
+    with target.attached() as island:
+        found = island.queue(queue)
+        taken = found.take(timeout_s=target.timeout)
+        if target.as_json:
             details = {"id": taken.id, "priority": taken.priority, "attempts": taken.attempts}
-            print_json({"island": name, "queue": queue, **details, **value_json(taken.value)})
+            target.print_json(queue=queue, **details, **value_json(taken.value))
         else:
             print_value(value_text(taken.value))
-        found.acknowledge(taken.delivery, timeout_s=timeout)
+        found.acknowledge(taken.delivery, timeout_s=target.timeout)
 
 
-def size(
-    name: IslandName,
-    queue: QueueName,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
-) -> None:
+def size(target: IslandTarget, queue: QueueName) -> None:
     """Print the number of items in a queue."""
-    with cluster.running(address):
-        items = secret.attach(name).queue(queue).size(timeout_s=timeout)
-    print_result(as_json, items, island=name, queue=queue, size=items)
+    with target.attached() as island:
+        items = island.queue(queue).size(timeout_s=target.timeout)
+    target.print_result(items, queue=queue, size=items)
 
 
 def dead(
@@ -257,46 +229,29 @@ def dead(
         print_row(id, attempts, value_text(value), *why)
 
 
-def revive(
-    name: IslandName,
-    queue: QueueName,
-    id: DeadId = None,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
-) -> None:
+def revive(target: IslandTarget, queue: QueueName, id: DeadId = None) -> None:
     """Requeue one or all dead items and print the count."""
-    with cluster.running(address):
-        items = secret.attach(name).queue(queue).revive(id, timeout_s=timeout)
-    print_result(as_json, items, island=name, queue=queue, revived=items)
+    with target.attached() as island:
+        items = island.queue(queue).revive(id, timeout_s=target.timeout)
+    target.print_result(items, queue=queue, revived=items)
 
 
-def drop(
-    name: IslandName,
-    queue: QueueName,
-    id: DeadId = None,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
-) -> None:
+def drop(target: IslandTarget, queue: QueueName, id: DeadId = None) -> None:
     """Delete one or all dead items and print the count."""
-    with cluster.running(address):
-        items = secret.attach(name).queue(queue).drop(id, timeout_s=timeout)
-    print_result(as_json, items, island=name, queue=queue, dropped=items)
+    with target.attached() as island:
+        items = island.queue(queue).drop(id, timeout_s=target.timeout)
+    target.print_result(items, queue=queue, dropped=items)
 
 
 # -- objects of any kind ---------------------------------------------------------------------
 
 
 def call(
-    name: IslandName,
+    target: IslandTarget,
     object: Annotated[str, typer.Argument(metavar="OBJECT", help="The name of the object.")],
     method: MethodName,
     arguments: Arguments = None,
     exact: Exact = False,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Call a method on an object and print the result.
@@ -306,14 +261,13 @@ def call(
     --exact`.
     """
     values = [parse_argument(argument, exact) for argument in arguments or ()]
-    with cluster.running(address):
-        bound = _method(secret.attach(name), object, method)
+    with target.attached() as island:
+        bound = _method(island, object, method)
         response = bound.options(idempotency_key=idempotency_key).remote(*values)
-        value = result_of(response, f"{object}.{method}", timeout, bool(values) and not exact)
-    if as_json:
-        print_json({"island": name, "object": object, "method": method, **value_json(value)})
-    elif value is not None:
-        print_value(value_text(value))
+        value = result_of(
+            response, f"{object}.{method}", target.timeout, bool(values) and not exact
+        )
+    target.print_value(value, object=object, method=method)
 
 
 def _method(island: Island, object: str, method: str) -> Any:
@@ -334,16 +288,14 @@ def _method(island: Island, object: str, method: str) -> Any:
     return found
 
 
-def objects(
-    name: IslandName, address: Address = None, timeout: Timeout = TIMEOUT_S, as_json: Json = False
-) -> None:
+def objects(target: IslandTarget) -> None:
     """List an island's objects and their kinds."""
-    with cluster.running(address):
-        found = secret.attach(name).objects(timeout)
-    if as_json:
-        print_json({"island": name, "objects": found})
+    with target.attached() as island:
+        found = island.objects(target.timeout)
+    if target.as_json:
+        target.print_json(objects=found)
         return
     rows = table("object", "kind")
     for object, kind in sorted(found.items()):
         rows.add_row(cell(object), cell(kind))
-    print_table(f"{name}: {len(found)} objects", rows)
+    print_table(f"{target.name}: {len(found)} objects", rows)

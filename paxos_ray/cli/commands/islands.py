@@ -12,7 +12,7 @@ import typer
 import paxos_ray
 from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands.launch_options import Create, LaunchOptions
-from paxos_ray.cli.commands.registration import After
+from paxos_ray.cli.commands.targets import IslandTarget
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import (
     TIMEOUT_S,
@@ -50,23 +50,22 @@ def _population(metavar: str, help: str) -> Any:
 
 def launch(
     name: IslandName,
-    options: LaunchOptions,
     storage: Annotated[
         str | None,
         storage_directory(
             "Store the island in this directory on its nodes' disks. If it is already stored "
             "there, it resumes from that state with the newly specified number of citizens."
         ),
-        After("record"),
     ] = None,
     get_if_exists: Annotated[
         bool,
         typer.Option(
             "--get-if-exists", help="If the island is already running, show it and exit with 0."
         ),
-        After("as_json"),
     ] = False,
     create: Create = None,
+    *,
+    options: LaunchOptions,
 ) -> None:
     """Launch an island.
 
@@ -232,23 +231,17 @@ def renew(
     _show(renewed, as_json)
 
 
-def raise_level(
-    name: IslandName, address: Address = None, timeout: Timeout = TIMEOUT_S, as_json: Json = False
-) -> None:
+def raise_level(target: IslandTarget) -> None:
     """Commit to an upgrade that was made with renew --keep-level.
 
     Raises the island's feature level, which enables the new release's features. This also works
     after an interrupted renewal. It cannot be undone: afterward, the only way back to the earlier
     release is to restore a backup.
     """
-    with cluster.running(address):
-        island = secret.attach(name)
-        folders.require_program(name, "raising the level")
-        level = island.raise_level(timeout_s=timeout)
-    if as_json:
-        print_json({"island": name, "level": level})
-    else:
-        say(f"The island {name} uses feature level {level}.")
+    with target.attached() as island:
+        folders.require_program(target.name, "raising the level")
+        level = island.raise_level(timeout_s=target.timeout)
+    target.report(f"The island {target.name} uses feature level {level}.", level=level)
 
 
 def status(

@@ -1,16 +1,15 @@
 """`paxos-ray actors limit`: changes, stops and resumes a limit."""
 
 from dataclasses import replace
-from functools import partial
 from typing import Annotated, Any
 
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster, secret
-from paxos_ray.cli.commands.actor_lookup import Group, find_actors, within
+from paxos_ray.cli import secret
+from paxos_ray.cli.commands.targets import GroupTarget
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, Json, Timeout, number
+from paxos_ray.cli.options import number
 from paxos_ray.cli.output.render import print_json, print_table
 from paxos_ray.cli.output.status_table import actors_json, actors_table, limit_notes
 
@@ -20,8 +19,7 @@ def _flag(name: str, help: str) -> Any:
 
 
 def limit(
-    name: IslandName,
-    group: Group,
+    target: GroupTarget,
     limit_name: Annotated[
         str, typer.Argument(metavar="LIMIT", help="The name of a step limit, or max_runs.")
     ],
@@ -43,9 +41,6 @@ def limit(
     ] = False,
     stop: Annotated[bool, _flag("--stop", "Stop admitting new work under this limit.")] = False,
     resume: Annotated[bool, _flag("--resume", "Undo --stop.")] = False,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
 ) -> None:
     """Change, stop or resume a limit while runs continue.
 
@@ -64,14 +59,13 @@ def limit(
         raise typer.BadParameter(
             "Pass --at-once, --per-minute, --rate, --lift, --stop or --resume."
         )
-    with cluster.running(address):
-        actors = find_actors(name, group, timeout)
-        limits = within(timeout, actors.status).limits
+    with target.actors() as actors:
+        limits = target.call(actors.status).limits
         if limit_name != "max_runs" and limit_name not in limits and not create:
             known = f"; available: {', '.join(map(repr, limits))}" if limits else ""
             advice = ". Pass --create to add it" if changes_bounds else ""
             raise CommandError(
-                f"{group!r} has no limit {limit_name!r}{known}{advice}", Exit.REFUSED
+                f"{target.group!r} has no limit {limit_name!r}{known}{advice}", Exit.REFUSED
             )
         if changes_bounds:
             new = _limit_of(limits.get(limit_name))
@@ -83,15 +77,15 @@ def limit(
             option = (
                 {"max_runs": new} if limit_name == "max_runs" else {"limits": {limit_name: new}}
             )
-            within(timeout, partial(secret.attach(name).actors, group, **option))
+            target.call(secret.attach(target.name).actors, target.group, **option)
         else:
             change = actors.stop_admission if stop else actors.resume_admission
-            within(timeout, partial(change, limit_name))
-        status = within(timeout, actors.status)
-    if as_json:
-        print_json({"island": name, **actors_json(status)})
+            target.call(change, limit_name)
+        status = target.call(actors.status)
+    if target.as_json:
+        print_json({"island": target.name, **actors_json(status)})
     else:
-        print_table(f"{name}: durable actors", actors_table([status]), limit_notes(status))
+        print_table(f"{target.name}: durable actors", actors_table([status]), limit_notes(status))
 
 
 def _limit_of(status: paxos_ray.LimitStatus | None) -> paxos_ray.Limit:

@@ -9,8 +9,8 @@ from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.commands.actor_lookup import find_actors, key_json, within
 from paxos_ray.cli.commands.actor_output import message_json, message_text
 from paxos_ray.cli.commands.interventions import check_message_found, revive_messages
-from paxos_ray.cli.commands.values import print_result
-from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, Json, JsonLines, Timeout
+from paxos_ray.cli.commands.targets import IslandTarget
+from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, JsonLines, Timeout
 from paxos_ray.cli.output.render import print_row, say, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 from paxos_ray.machines.values.reprs import last_exception
@@ -68,32 +68,18 @@ def _dead_row(message: DeadMessage, group: str | None, as_json: bool) -> list[ob
     return [id, message.attempts, call, last_exception(error)]
 
 
-def revive(
-    name: IslandName,
-    id: DeadId = None,
-    group: OfGroup = None,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
-) -> None:
+def revive(target: IslandTarget, id: DeadId = None, group: OfGroup = None) -> None:
     """Redeliver one or all dead messages and print the count."""
-    with cluster.running(address):
-        messages = _messages(name, group, timeout)
-        count = within(timeout, partial(revive_messages, name, group, messages, id))
-    print_result(as_json, count, island=name, group=group, revived=count)
+    with cluster.running(target.address):
+        messages = _messages(target.name, group, target.timeout)
+        count = target.call(revive_messages, target.name, group, messages, id)
+    target.print_result(count, group=group, revived=count)
     check_message_found(id, count, group)
 
 
-def drop(
-    name: IslandName,
-    id: DeadId = None,
-    group: OfGroup = None,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
-) -> None:
+def drop(target: IslandTarget, id: DeadId = None, group: OfGroup = None) -> None:
     """Delete one or all dead messages and print the count."""
-    with cluster.running(address):
-        count = within(timeout, partial(_messages(name, group, timeout).drop, id))
-    print_result(as_json, count, island=name, group=group, dropped=count)
+    with cluster.running(target.address):
+        count = target.call(_messages(target.name, group, target.timeout).drop, id)
+    target.print_result(count, group=group, dropped=count)
     check_message_found(id, count, group)

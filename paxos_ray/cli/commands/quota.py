@@ -6,9 +6,8 @@ from typing import Annotated
 
 import typer
 
-from paxos_ray.cli import cluster, secret
-from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, Json, Timeout
-from paxos_ray.cli.output.render import cell, fields_json, print_json, print_table, say, table
+from paxos_ray.cli.commands.targets import IslandTarget
+from paxos_ray.cli.output.render import cell, fields_json, print_table, table
 from paxos_ray.cli.output.status_table import SIZE_FIELDS, state_size
 
 QuotaOption = Annotated[
@@ -39,16 +38,13 @@ def parse_size(text: str | None) -> int | None:
 
 
 def quota(
-    name: IslandName,
+    target: IslandTarget,
     size: Annotated[
         str | None,
         typer.Argument(
             metavar="SIZE", help="The new quota, such as 500MB or 2GiB, or `none` to remove it."
         ),
     ] = None,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
 ) -> None:
     """Show the quota and the largest objects, or set the quota.
 
@@ -57,20 +53,17 @@ def quota(
     """
     if size is not None:
         limit = None if size.lower() == "none" else parse_size(size)
-        with cluster.running(address):
-            secret.attach(name).set_quota(limit, timeout_s=timeout)
-        if as_json:
-            print_json({"island": name, "quota_bytes": limit})
-        else:
-            has = "no quota" if limit is None else f"a quota of {limit:,} bytes"
-            say(f"The island {name} has {has} now.")
+        with target.attached() as island:
+            island.set_quota(limit, timeout_s=target.timeout)
+        has = "no quota" if limit is None else f"a quota of {limit:,} bytes"
+        target.report(f"The island {target.name} has {has} now.", quota_bytes=limit)
         return
-    with cluster.running(address):
-        status = secret.attach(name).status(timeout_s=timeout)
-    if as_json:
-        print_json({"island": name, **fields_json(status, *SIZE_FIELDS)})
+    with target.attached() as island:
+        status = island.status(timeout_s=target.timeout)
+    if target.as_json:
+        target.print_json(**fields_json(status, *SIZE_FIELDS))
         return
     rows = table("object", "bytes", right=[1])
     for each, size_bytes in status.object_bytes.items():
         rows.add_row(cell(each), cell(f"{size_bytes:,}"))
-    print_table(name, rows, [state_size(status)])
+    print_table(target.name, rows, [state_size(status)])

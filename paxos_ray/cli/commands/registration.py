@@ -1,17 +1,16 @@
 """Turns functions into commands that are imported on first use.
 
-Together, the commands depend on most of the package, which takes about a second to
-import. `catalogue` therefore describes them without importing them, and a `LazyGroup`
-loads only the one that the user typed. All commands share the same help format, signal handling and
-error handling.
+Together, the commands depend on most of the package, which takes about a second to import.
+`catalogue` therefore describes them without importing them, and a `LazyGroup` loads only the one
+that the user typed. All commands share the same help format, signal handling and error handling.
 """
 
 import inspect
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, is_dataclass
 from functools import wraps
 from pkgutil import resolve_name
-from typing import Annotated, Any, get_args, get_origin, get_type_hints, override
+from typing import Any, get_origin, get_type_hints, override
 
 import typer
 from typer.core import TyperCommand, TyperGroup
@@ -25,6 +24,9 @@ HELP_SETTINGS: dict[str, Any] = {
     "context_settings": {"help_option_names": ["-h", "--help"]},
 }
 """Settings shared by the top-level program and every command group."""
+
+_LISTED_LAST = ("key_type", "address", "timeout", "as_json")
+"""The options that most commands share. The help lists them after a command's own."""
 
 _REMOVALS = ("delete", "erase", "drop")
 _SYNONYMS = {"rm": _REMOVALS, "remove": _REMOVALS, "list": ("ls",)}
@@ -163,25 +165,12 @@ class LazyGroup(TyperGroup):
         return entry.summary or str(self.commands[name].short_help)
 
 
-@dataclass(frozen=True)
-class After:
-    """`Annotated` metadata that lists an option right after `parameter` in the help.
-
-    Use this to place a command's own option next to related options from a group.
-    """
-
-    parameter: str
-
-
 def expanded(command: Callable[..., None]) -> Callable[..., None]:
     """Wrap a command in a function that has one parameter per option in its groups.
 
-    Lets commands share a set of options that is declared once as a `NamedTuple`.
-
     Typer creates one option per function parameter, so commands that share ten options would each
-    have to list all ten. Instead, a command takes a single parameter annotated with the tuple type.
-    `expanded` exposes the tuple's fields to Typer and passes their values to the command as one
-    tuple.
+    have to list all ten. Instead, a command takes a *group*: a single parameter annotated with a
+    named tuple or a dataclass. Typer sees the group's fields, and the command receives one object.
     """
     groups: dict[str, Any] = {}
     parameters: list[inspect.Parameter] = []
@@ -190,12 +179,14 @@ def expanded(command: Callable[..., None]) -> Callable[..., None]:
             groups[parameter.name] = parameter.annotation
             parameters += _parameters_of(parameter.annotation)
         else:
-            parameters.insert(_place_of(parameter, parameters), parameter)
+            parameters.append(parameter)
+    parameters.sort(key=lambda parameter: parameter.name in _LISTED_LAST)
 
     @wraps(command)
     def run(**values: Any) -> None:
         for name, group in groups.items():
-            values[name] = group._make([values.pop(field) for field in group._fields])
+            fields = [field.name for field in _parameters_of(group)]
+            values[name] = group(**{field: values.pop(field) for field in fields})
         command(**values)
 
     # Typer reads both of these.
@@ -219,12 +210,4 @@ def _parameters_of(function: Callable[..., Any]) -> list[inspect.Parameter]:
 
 def _is_group(annotation: Any) -> bool:
     is_class = get_origin(annotation) is None and isinstance(annotation, type)
-    return is_class and issubclass(annotation, tuple)
-
-
-def _place_of(parameter: inspect.Parameter, earlier: list[inspect.Parameter]) -> int:
-    if get_origin(parameter.annotation) is Annotated:
-        for note in get_args(parameter.annotation):
-            if isinstance(note, After):
-                return [each.name for each in earlier].index(note.parameter) + 1
-    return len(earlier)
+    return is_class and (issubclass(annotation, tuple) or is_dataclass(annotation))

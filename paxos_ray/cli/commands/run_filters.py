@@ -1,6 +1,7 @@
 """Run filter options and bulk operations on the matching runs."""
 
 from collections.abc import Callable
+from dataclasses import dataclass, fields
 from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, NamedTuple
@@ -8,11 +9,18 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster, folders
-from paxos_ray.cli.commands.actor_lookup import ActorKey, KeyType, find_actors, key_json, parse_key
+from paxos_ray.cli import folders
+from paxos_ray.cli.commands.actor_lookup import (
+    ActorKey,
+    KeyType,
+    OfType,
+    key_json,
+    parse_key,
+)
+from paxos_ray.cli.commands.targets import GroupTarget, RunTarget
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import yes_flag
-from paxos_ray.cli.output.render import print_json, print_row, say
+from paxos_ray.cli.output.render import print_row, say
 from paxos_ray.cli.prompts import can_ask, confirm
 from paxos_ray.cli.ui import texts
 
@@ -40,10 +48,8 @@ def _text_option(name: str, metavar: str, help: str) -> object:
 _Once = list[str] | None
 """A single-valued option, typed as a list so that a repeat is an error, not an override."""
 
-RunId = Annotated[str, typer.Argument(metavar="ID", help="The run ID.")]
 OneKey = Annotated[str | None, typer.Argument(metavar="KEY", help="The actor key of a single run.")]
 OneId = Annotated[str | None, typer.Argument(metavar="ID", help="The ID of that run.")]
-Yes = Annotated[bool, yes_flag("With filters: do not ask for confirmation.")]
 
 
 class Filters(NamedTuple):
@@ -107,15 +113,6 @@ class Filters(NamedTuple):
         key = _only("--key", self.key)
         return None if key is None else parse_key(key, key_type)
 
-    def one_run(self, actor: str | None, id: str | None) -> tuple[str, str] | None:
-        """Return the key and ID, or None if filters were given instead. Raises `BadParameter`."""
-        has_filters = any(option not in (None, []) for option in self)
-        if actor is not None and id is not None and not has_filters:
-            return actor, id
-        if actor is None and has_filters:
-            return None
-        raise typer.BadParameter("pass either a KEY and an ID, or filters such as --state.")
-
 
 def _only(option: str, values: list[str] | None) -> str | None:
     if values and len(values) > 1:
@@ -146,18 +143,26 @@ class Action(NamedTuple):
     caution: Callable[[Bulk, list[Listed]], str] = lambda *_: ""
 
 
-class Target(NamedTuple):
-    """An actor group and how to reach it."""
+@dataclass(frozen=True, kw_only=True)
+class RunSelection(GroupTarget):
+    """One run of a group, or all that match a command's filters."""
 
-    island: str
-    group: str
-    address: str | None
-    timeout: float
+    actor: OneKey = None
+    id: OneId = None
+    key_type: OfType = KeyType.TEXT
+    yes: Annotated[bool, yes_flag("With filters: do not ask for confirmation.")] = False
+
+    def one_run(self, filters: Filters) -> RunTarget | None:
+        """Return the run, or None if filters were given instead. Raises `BadParameter`."""
+        has_filters = any(option not in (None, []) for option in filters)
+        if self.actor is not None and self.id is not None and not has_filters:
+            return RunTarget(**{each.name: getattr(self, each.name) for each in fields(RunTarget)})
+        if self.actor is None and has_filters:
+            return None
+        raise typer.BadParameter("pass either a KEY and an ID, or filters such as --state.")
 
 
-def change_all(
-    action: Action, target: Target, filters: Filters, key_type: KeyType, yes: bool, as_json: bool
-) -> None:
+def change_all(action: Action, target: RunSelection, filters: Filters) -> None:
     """Count the matching runs, ask for confirmation, and apply the action."""
     from paxos_ray.island.bulk import Bulk  # slow to import
 
@@ -169,10 +174,10 @@ def change_all(
         raise typer.BadParameter(
             f"a {other[0]} run cannot be {action.participle}: choose from {possible}.{hint}"
         )
+    key_type = target.key_type
     wanted = filters._replace(states=filters.states or list(action.states)).checked(key_type)
-    with cluster.running(target.address):
-        actors = find_actors(target.island, target.group, target.timeout, filters.actor(key_type))
-        bulk = Bulk(actors, target.timeout, partial(folders.lacks_program, target.island))
+    with target.actors(filters.actor(key_type)) as actors:
+        bulk = Bulk(actors, target.timeout, partial(folders.lacks_program, target.name))
         is_any_open_run = action.stops and not filters.states
         find = partial(bulk.find_open if is_any_open_run else bulk.find, wanted)
         runs = find()
@@ -182,25 +187,25 @@ def change_all(
                 say(f"With --force, {texts.count(len(paused), 'paused run')} would match, too.")
         if runs and (caution := action.caution(bulk, runs)):
             say(caution)
-        if runs and not yes:
+        if runs and not target.yes:
             _confirm(action, target, len(runs))
         try:
             action.change(bulk, runs, find)
         except BaseException:
             say(f"Stopped after at least {bulk.tally.done:,} of them were {action.participle}.")
             raise
-    _report(action, target, len(runs), bulk.tally, as_json)
+    _report(action, target, len(runs), bulk.tally)
 
 
-def _confirm(action: Action, target: Target, count: int) -> None:
+def _confirm(action: Action, target: GroupTarget, count: int) -> None:
     if not can_ask():
         advice = f"to {action.verb} {'it' if count == 1 else 'them'} without a prompt, pass --yes"
         raise CommandError(f"nothing was changed: {advice}", Exit.REFUSED)
     runs = texts.count(count, "run")
-    confirm(f"{action.verb.capitalize()} {runs} of {target.group} on the island {target.island}?")
+    confirm(f"{action.verb.capitalize()} {runs} of {target.group} on the island {target.name}?")
 
 
-def _report(action: Action, target: Target, matched: int, tally: Tally, as_json: bool) -> None:
+def _report(action: Action, target: GroupTarget, matched: int, tally: Tally) -> None:
     import paxos_ray.machines.actors.schema.dependency_rows as obstacles  # slow to import
 
     by_name = "To retry it anyway, pass its KEY and ID"
@@ -215,13 +220,12 @@ def _report(action: Action, target: Target, matched: int, tally: Tally, as_json:
         obstacles.CLEANING_UP: "To cancel it anyway, pass its KEY and ID, or --force",
         obstacles.PARENT_FIRST: "Check for an alarm about the parent's host, then try again",
     }
-    if as_json:
+    if target.as_json:
         refused = [
             {**key_json(run.key), "id": run.id, "error": str(error)} for run, error in tally.refused
         ]
         counts = {"matched": matched, "done": tally.done, "changed": tally.changed}
-        names = {"island": target.island, "group": target.group}
-        print_json({**names, **counts, "left": dict(tally.left), "refused": refused})
+        target.print_json(**counts, left=dict(tally.left), refused=refused)
     elif matched:
         for run, error in tally.refused:
             print_row(texts.key_text(run.key), run.id, error)

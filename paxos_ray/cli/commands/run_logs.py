@@ -13,11 +13,11 @@ from paxos_ray.cli.commands.actor_lookup import (
     Key,
     KeyType,
     OfType,
+    RunId,
     find_actors,
     parse_key,
     within,
 )
-from paxos_ray.cli.commands.run_filters import RunId
 from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, JsonLines, Timeout
 from paxos_ray.cli.output.render import fields_json, print_row, print_value, say, to_json
 from paxos_ray.cli.signals import until_pipe_closes

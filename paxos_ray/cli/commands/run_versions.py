@@ -7,18 +7,16 @@ import typer
 from paxos_ray.cli import cluster, folders
 from paxos_ray.cli.commands.actor_lookup import (
     Group,
-    Key,
     KeyType,
     OfType,
-    actor_json,
     find_actors,
     parse_key,
-    within,
 )
-from paxos_ray.cli.commands.run_filters import OneId, OneKey, RunId
+from paxos_ray.cli.commands.run_filters import OneId, OneKey
 from paxos_ray.cli.commands.run_output import status_json
+from paxos_ray.cli.commands.targets import RunTarget
 from paxos_ray.cli.exit_codes import Exit
-from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, Json, Timeout, number, time_limit
+from paxos_ray.cli.options import Address, IslandName, Json, number, time_limit
 from paxos_ray.cli.output.render import print_json, print_row, say
 from paxos_ray.cli.ui import texts
 from paxos_ray.machines.values.reprs import last_exception
@@ -62,21 +60,8 @@ def move(
         raise typer.Exit(Exit.WRONG)
 
 
-def pin(
-    name: IslandName,
-    group: Group,
-    actor: Key,
-    id: RunId,
-    key_type: OfType = KeyType.TEXT,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
-) -> None:
+def pin(target: RunTarget) -> None:
     """Pin a run to the code it last ran with. If the run is paused, it resumes."""
-    key = parse_key(actor, key_type)
-    with cluster.running(address):
-        version = within(timeout, find_actors(name, group, timeout, key).run(key, id).pin)
-    if as_json:
-        print_json({**actor_json(name, group, key), "id": id, "version": version})
-    else:
-        say(f"The run is pinned to version {version}.")
+    with target.run() as run:
+        version = target.call(run.pin)
+    target.report(f"The run is pinned to version {version}.", version=version)

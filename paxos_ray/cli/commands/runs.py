@@ -1,10 +1,8 @@
 """`paxos-ray runs`: lists, starts, inspects and controls workflow runs."""
 
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -14,11 +12,8 @@ from paxos_ray.cli.commands.actor_lookup import (
     Key,
     KeyType,
     OfType,
-    actor_json,
+    RunId,
     find_actors,
-    find_method,
-    parse_key,
-    within,
 )
 from paxos_ray.cli.commands.interventions import (
     MAY_MOVE,
@@ -32,12 +27,8 @@ from paxos_ray.cli.commands.run_family import family_json, family_lines, family_
 from paxos_ray.cli.commands.run_filters import (
     Action,
     Filters,
-    OneId,
-    OneKey,
-    RunId,
+    RunSelection,
     State,
-    Target,
-    Yes,
     change_all,
 )
 from paxos_ray.cli.commands.run_output import (
@@ -47,13 +38,13 @@ from paxos_ray.cli.commands.run_output import (
     status_json,
     status_row,
 )
+from paxos_ray.cli.commands.targets import ActorTarget, RunTarget
 from paxos_ray.cli.commands.values import (
     Arguments,
     Exact,
     IdempotencyKey,
     MethodName,
     parse_argument,
-    print_result,
     reporting_errors_of,
     result_of,
     value_json,
@@ -64,7 +55,6 @@ from paxos_ray.cli.options import (
     TIMEOUT_S,
     Address,
     IslandName,
-    Json,
     JsonLines,
     Timeout,
     number,
@@ -73,16 +63,14 @@ from paxos_ray.cli.options import (
 from paxos_ray.cli.output.advice import on_timeout
 from paxos_ray.cli.output.render import (
     fields_json,
-    print_json,
     print_row,
-    print_value,
     say,
     to_json,
 )
 from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
-    from paxos_ray import HostStatus, Run
+    from paxos_ray import HostStatus
     from paxos_ray.island.bulk import Bulk, Listed
 
 _ANSWER_TIMEOUT_S = 30.0
@@ -116,9 +104,7 @@ def ls(
 
 
 def start(
-    name: IslandName,
-    group: Group,
-    actor: Key,
+    target: ActorTarget,
     method: MethodName,
     arguments: Arguments = None,
     id: Annotated[
@@ -135,11 +121,7 @@ def start(
         bool,
         typer.Option("--wait", help="Wait for the run to finish and print its result instead."),
     ] = False,
-    key_type: OfType = KeyType.TEXT,
     exact: Exact = False,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
 ) -> None:
     """Start a workflow run and print its ID.
 
@@ -147,36 +129,24 @@ def start(
     """
     if join and join_queued:
         raise CommandError("use either --join or --join-queued", Exit.USAGE)
-    key = parse_key(actor, key_type)
     values = [parse_argument(argument, exact) for argument in arguments or ()]
-    with cluster.running(address):
-        bound = find_method(name, group, key, method, timeout)
-        bound = bound.options(run_id=id, if_open="join" if join else "queue")
-        if join_queued:
-            bound = bound.options(if_open="join_queued")
+    if_open = "join" if join else "join_queued" if join_queued else "queue"
+    with target.method(method) as bound:
+        bound = bound.options(run_id=id, if_open=if_open)
         if wait:
-            folders.require_program(name, "--wait")
-        run = within(timeout, partial(bound.start, *values))
+            folders.require_program(target.name, "--wait")
+        run = target.call(bound.start, *values)
         if not wait:
-            print_result(as_json, run.id, **_run_json(name, run))
+            target.print_result(run.id, id=run.id)
             return
         with on_timeout(lambda: "The run continues. Use `paxos-ray runs follow` to wait for it."):
-            value = result_of(run, f"the run {run.id!r}", timeout, bool(values) and not exact)
-    if as_json:
-        print_json({**_run_json(name, run), **value_json(value)})
-    elif value is not None:
-        print_value(value_text(value))
+            got_text = bool(values) and not exact
+            value = result_of(run, f"the run {run.id!r}", target.timeout, got_text)
+    target.print_value(value, id=run.id)
 
 
 def show(
-    name: IslandName,
-    group: Group,
-    actor: Key,
-    id: RunId,
-    key_type: OfType = KeyType.TEXT,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
+    target: RunTarget,
     is_whole: Annotated[
         bool, typer.Option("--all", help="List every attempt, wait and event, as --json does.")
     ] = False,
@@ -189,17 +159,15 @@ def show(
     The output shows where each attempt ran and what a detached step is waiting for. With --json,
     see each attempt's `node_id`, `address`, `pid`, `phase` and `resources` fields.
     """
-    with _found(name, group, actor, id, key_type, address, timeout) as run:
-        history = within(timeout, run.history)
-        is_running = history.status.state == "running"
-        host = within(timeout, partial(_host_of, name, run, timeout)) if is_running else None
-        family = within(timeout, partial(family_of, run, is_whole=is_whole or as_json))
-    if as_json:
+    with target.run() as run:
+        history = target.call(run.history)
+        host = target.call(_host_of, target) if history.status.state == "running" else None
+        family = target.call(family_of, run, is_whole=is_whole or target.as_json)
+    if target.as_json:
         process = host and fields_json(host, "id", "node_id", "pid")
-        fields = {**history_json(history), **family_json(family), "host": process}
-        print_json({**_run_json(name, run), **fields})
+        target.print_json(**history_json(history), **family_json(family), host=process)
         return
-    for line in history_lines(group, history, is_whole):
+    for line in history_lines(target.group, history, is_whole):
         print_row(line)
     for line in family_lines(family):
         print_row(line)
@@ -226,7 +194,16 @@ def follow(
     a line is also reported on standard error, and by `dropped`.
     """
     limit_s = timeout or _ANSWER_TIMEOUT_S
-    with until_pipe_closes(), _found(name, group, actor, id, key_type, address, limit_s) as run:
+    target = RunTarget(
+        name=name,
+        group=group,
+        actor=actor,
+        id=id,
+        key_type=key_type,
+        address=address,
+        timeout=limit_s,
+    )
+    with until_pipe_closes(), target.run() as run:
         if folders.lacks_program(name) and not run.status(timeout_s=limit_s).has_ended:
             say("No program is running the island. The run will resume when one starts.")
         for each in run.follow(after, timeout_s=timeout):
@@ -247,19 +224,12 @@ def follow(
 
 
 def signal(
-    name: IslandName,
-    group: Group,
-    actor: Key,
-    id: RunId,
+    target: RunTarget,
     signal: Annotated[str, typer.Argument(metavar="SIGNAL", help="The name of the signal.")],
     value: Annotated[
         str | None, typer.Argument(metavar="VALUE", help="The value; a string without --exact.")
     ] = None,
-    key_type: OfType = KeyType.TEXT,
     exact: Exact = False,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Send a signal to a run.
@@ -267,28 +237,18 @@ def signal(
     Without a value, the run receives None. For True or False, write `true` or `false` with --exact.
     """
     parsed = parse_signal_value(value, exact)
-    with _found(name, group, actor, id, key_type, address, timeout) as run:
-        sent = within(timeout, partial(send_signal, run, signal, parsed, idempotency_key, timeout))
-    if as_json:
-        print_json({**_run_json(name, run), "signal": signal})
-    else:
-        say(sent)
+    with target.run() as run:
+        sent = target.call(send_signal, run, signal, parsed, idempotency_key, target.timeout)
+    target.report(sent, signal=signal)
 
 
 def ask(
-    name: IslandName,
-    group: Group,
-    actor: Key,
-    id: RunId,
+    target: RunTarget,
     request: Annotated[str, typer.Argument(metavar="REQUEST", help="The name of the request.")],
     value: Annotated[
         str | None, typer.Argument(metavar="VALUE", help="The value; a string without --exact.")
     ] = None,
-    key_type: OfType = KeyType.TEXT,
     exact: Exact = False,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Send a request to a run and print its reply.
@@ -297,22 +257,17 @@ def ask(
     is not converted to your classes: a workflow that expects a model receives a string or a dict,
     which can fail the run.
     """
-    parsed = parse_signal_value(value, exact)
-    with _found(name, group, actor, id, key_type, address, timeout) as run:
-        folders.require_program(name, "runs ask")
+    parsed, timeout = parse_signal_value(value, exact), target.timeout
+    with target.run() as run:
+        folders.require_program(target.name, "runs ask")
         with reporting_errors_of(f"the request {request!r}", value is not None and not exact):
             reply = run.ask(request, parsed, timeout_s=timeout, idempotency_key=idempotency_key)
-    if as_json:
-        print_json({**_run_json(name, run), "request": request, **value_json(reply)})
-    elif reply is not None:
-        print_value(value_text(reply))
+    target.print_value(reply, request=request)
 
 
 def cancel(
-    name: IslandName,
-    group: Group,
-    actor: OneKey = None,
-    id: OneId = None,
+    target: RunSelection,
+    filters: Filters,
     force: Annotated[
         bool,
         typer.Option("--force", help="End the run without running its method, even if paused."),
@@ -320,13 +275,6 @@ def cancel(
     children: Annotated[
         bool, typer.Option("--children", help="Also cancel the run's children, recursively.")
     ] = False,
-    key_type: OfType = KeyType.TEXT,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
-    *,
-    filters: Filters,
-    yes: Yes = False,
 ) -> None:
     """Cancel a run. Print 1, or 0 if it had already ended.
 
@@ -342,7 +290,7 @@ def cancel(
     counted runs that have changed state in the meantime. Filters apply to one group, but --children
     also reaches children in other groups and children whose starts are still in flight.
     """
-    if (one := filters.one_run(actor, id)) is None:
+    if (one := target.one_run(filters)) is None:
         possible = State.QUEUED, State.RUNNING, State.WAITING, *([State.PAUSED] if force else ())
         ended = (State.COMPLETED, State.FAILED, State.CANCELLED) if children else ()
 
@@ -362,22 +310,16 @@ def cancel(
             further_states=ended,
             caution=caution,
         )
-        change_all(action, Target(name, group, address, timeout), filters, key_type, yes, as_json)
+        change_all(action, target, filters)
         return
-    with _found(name, group, *one, key_type, address, timeout) as run:
-        cancelled = int(within(timeout, partial(run.cancel, force=force, children=children)))
-    print_result(as_json, cancelled, **_run_json(name, run), cancelled=cancelled)
+    with one.run() as run:
+        cancelled = int(one.call(run.cancel, force=force, children=children))
+    one.print_result(cancelled, cancelled=cancelled)
 
 
 def retry(
-    name: IslandName,
-    group: Group,
-    actor: OneKey = None,
-    id: OneId = None,
-    key_type: OfType = KeyType.TEXT,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
+    target: RunSelection,
+    filters: Filters,
     from_step: Annotated[
         str | None,
         typer.Option(
@@ -395,9 +337,6 @@ def retry(
     keep_version: Annotated[
         bool, typer.Option("--keep-version", help="Keep pinned runs on their own code.")
     ] = False,
-    *,
-    filters: Filters,
-    yes: Yes = False,
 ) -> None:
     """Resume a failed or paused run with the current code.
 
@@ -408,7 +347,7 @@ def retry(
     for confirmation, and retries them, oldest first. It skips any child whose parent has already
     received its error.
     """
-    if (one := filters.one_run(actor, id)) is None:
+    if (one := target.one_run(filters)) is None:
         if new_keys and from_step is None:
             raise typer.BadParameter("--new-keys needs --from-step.")
         possible = State.FAILED, State.PAUSED
@@ -422,29 +361,18 @@ def retry(
             return MAY_MOVE.format(subject) if count else ""
 
         action = Action("retry", "retried", possible, change, caution=caution)
-        change_all(action, Target(name, group, address, timeout), filters, key_type, yes, as_json)
+        change_all(action, target, filters)
         return
-    with _found(name, group, *one, key_type, address, timeout) as run:
-        if within(timeout, partial(may_move, run)) and not keep_version:
+    with one.run() as run:
+        if one.call(may_move, run) and not keep_version:
             say(MAY_MOVE.format("The run"))
-        retry = partial(retry_run, run, from_step, new_keys, keep_version)
-        version, message = within(timeout, retry)
-    if as_json:
-        print_json({**_run_json(name, run), "version": version})
-    else:
-        say(f"{message} Use `paxos-ray runs follow` to wait for it.")
+        version, message = one.call(retry_run, run, from_step, new_keys, keep_version)
+    one.report(f"{message} Use `paxos-ray runs follow` to wait for it.", version=version)
 
 
 def restart_step(
-    name: IslandName,
-    group: Group,
-    actor: Key,
-    id: RunId,
+    target: RunTarget,
     step: Annotated[str, typer.Argument(metavar="STEP", help="The step's name or ID.")],
-    key_type: OfType = KeyType.TEXT,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
 ) -> None:
     """Start a new attempt of a hung step.
 
@@ -456,29 +384,17 @@ def restart_step(
 
     If several running steps have the same name, pass the ID that `runs show` prints.
     """
-    with _found(name, group, actor, id, key_type, address, timeout) as run:
-        folders.require_program(name, "restarting a step")
-        if not run.restart_step(step, timeout_s=timeout):
-            state = state_text(run.status(timeout_s=timeout))
+    with target.run() as run:
+        folders.require_program(target.name, "restarting a step")
+        if not run.restart_step(step, timeout_s=target.timeout):
+            state = state_text(run.status(timeout_s=target.timeout))
             raise CommandError(f"no step {step!r} is running: the run is {state}", Exit.REFUSED)
-    if as_json:
-        print_json({**_run_json(name, run), "step": step})
-    else:
-        say(f"Restarted the step {step!r}.")
+    target.report(f"Restarted the step {step!r}.", step=step)
 
 
 def delete(
-    name: IslandName,
-    group: Group,
-    actor: OneKey = None,
-    id: OneId = None,
-    key_type: OfType = KeyType.TEXT,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
-    *,
+    target: RunSelection,
     filters: Filters,
-    yes: Yes = False,
     force: Annotated[
         bool,
         typer.Option("--force", help="Delete a single run even if its parent may still need it."),
@@ -490,40 +406,19 @@ def delete(
     confirmation, and deletes them. It skips any run that its parent can still look up or whose
     handler has not finished.
     """
-    if (one := filters.one_run(actor, id)) is None:
+    if (one := target.one_run(filters)) is None:
         if force:
             raise typer.BadParameter("--force needs the KEY and the ID of one run.")
         possible = State.COMPLETED, State.FAILED, State.CANCELLED
         action = Action("delete", "deleted", possible, lambda bulk, runs, _: bulk.delete(runs))
-        change_all(action, Target(name, group, address, timeout), filters, key_type, yes, as_json)
+        change_all(action, target, filters)
         return
-    with _found(name, group, *one, key_type, address, timeout) as run:
-        within(timeout, partial(run.delete, force=force))
-    if as_json:
-        print_json(_run_json(name, run))
+    with one.run() as run:
+        one.call(run.delete, force=force)
+    one.report()
 
 
-@contextmanager
-def _found(
-    name: str,
-    group: str,
-    actor: str,
-    id: str,
-    key_type: KeyType,
-    address: str | None,
-    timeout: float,
-) -> Iterator[Run[Any]]:
-    """Connect to the cluster and yield a handle to the run."""
-    key = parse_key(actor, key_type)
-    with cluster.running(address):
-        yield find_actors(name, group, timeout, key).run(key, id)
-
-
-def _host_of(name: str, run: Run[Any], timeout: float) -> HostStatus | None:
-    actors = find_actors(name, run.group, timeout)
-    found = actors.inspect(run.key)
+def _host_of(target: RunTarget) -> HostStatus | None:
+    actors = find_actors(target.name, target.group, target.timeout)
+    found = actors.inspect(target.key)
     return next((host for host in actors.status().hosts if found and host.id == found.host), None)
-
-
-def _run_json(name: str, run: Run[Any]) -> dict[str, Any]:
-    return {**actor_json(name, run.group, run.key), "id": run.id}

@@ -10,7 +10,7 @@ import typer
 import paxos_ray
 from paxos_ray.cli.exact import decode, encode, is_json
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.output.render import print_json, print_row, to_json
+from paxos_ray.cli.output.render import to_json
 
 if TYPE_CHECKING:
     from paxos_ray import Response
@@ -100,11 +100,3 @@ def reporting_errors_of(method: str, got_text: bool) -> Iterator[None]:
         if isinstance(error, TypeError) and got_text:
             message += ". Its arguments were strings: pass --exact for numbers and other values"
         raise CommandError(message, Exit.REFUSED) from error
-
-
-def print_result(as_json: bool, plain: object, **fields: Any) -> None:
-    """Print the fields as JSON if `as_json` is set, otherwise print `plain`."""
-    if as_json:
-        print_json(fields)
-    else:
-        print_row(plain)

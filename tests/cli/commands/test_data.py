@@ -9,7 +9,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import testing
-from paxos_ray.cli.commands import data
+from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.output.render import only_results
 from tests.machines.users import Inventory
 
@@ -17,8 +17,8 @@ from tests.machines.users import Inventory
 @pytest.fixture
 def shop(monkeypatch: pytest.MonkeyPatch) -> Iterator[testing.LocalIsland]:
     with testing.island("shop") as island:
-        monkeypatch.setattr(data.cluster, "running", lambda _: only_results(sys.stderr))
-        monkeypatch.setattr(data.secret, "attach", lambda _: island)
+        monkeypatch.setattr(cluster, "running", lambda _: only_results(sys.stderr))
+        monkeypatch.setattr(secret, "attach", lambda _: island)
         yield island
 
 

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.cli.commands import islands, quota
+from paxos_ray.cli import cluster, secret
+from paxos_ray.cli.commands import islands
 from tests.cli.statuses import HEALTHY
 
 FULL = replace(HEALTHY, state_bytes=2500, object_bytes={"[b]": 2500}, quota_bytes=2000, full=True)
@@ -18,8 +19,8 @@ FULL = replace(HEALTHY, state_bytes=2500, object_bytes={"[b]": 2500}, quota_byte
 def limits(monkeypatch: pytest.MonkeyPatch) -> list[int | None]:
     limits: list[int | None] = []
     fake = SimpleNamespace(status=lambda **_: FULL, set_quota=lambda n, **_: limits.append(n))
-    monkeypatch.setattr(quota.cluster, "running", nullcontext)
-    monkeypatch.setattr(quota.secret, "attach", lambda _: fake)
+    monkeypatch.setattr(cluster, "running", nullcontext)
+    monkeypatch.setattr(secret, "attach", lambda _: fake)
     monkeypatch.setattr(islands, "_with_needed_upgrade", lambda _, status: status)
     return limits
 
