@@ -8,7 +8,6 @@ import pytest
 from ray.exceptions import ActorDiedError, ActorUnavailableError
 
 from paxos_ray import Citizen, Government, NoQuorum, Position
-from paxos_ray.coordinator.coordinator import Coordinator
 from paxos_ray.coordinator.relaying import failure_handler as failure_handler_module
 from paxos_ray.coordinator.relaying import router as router_module
 from paxos_ray.coordinator.relaying.citizen_calls import HUNG_REQUEST_INTERVAL_S
@@ -21,6 +20,7 @@ from paxos_ray.coordinator.relaying.router import (
     Router,
 )
 from paxos_ray.coordinator.relaying.scheduling import TurnScheduler
+from paxos_ray.coordinator.survey import report_of
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import READ, CallResult, TurnResult
 from paxos_ray.wire.requests import ReportStatus
@@ -112,9 +112,7 @@ def test_a_citizen_does_not_count_as_hung_if_only_a_user_s_timeout_is_over() -> 
     async def run() -> None:
         router = Router("island", Settings())
         router.members["b"] = member = Member("b", Silent())
-        coordinator = Coordinator.__new__(Coordinator)
-        coordinator._router = router
-        assert await coordinator._report(member, False, 0.01) is None
+        assert await report_of(router, member, False, 0.01) is None
         assert member.able
         assert not member.calls
         with pytest.raises(CallLost):
