@@ -16,7 +16,7 @@ from functools import cache, cached_property
 from io import BytesIO
 from operator import getitem
 from types import CodeType, FunctionType, MemberDescriptorType, ModuleType
-from typing import Any, Final, override
+from typing import Any, Final, cast, override
 
 import cloudpickle
 
@@ -151,7 +151,7 @@ def new_pickler[R: Reducer](
     kind: type[R], file: BytesIO, reduce: Reduce | None, keep: Any = None
 ) -> R:
     """Create a `Reducer` that is based on the current copy of cloudpickle."""
-    pickler: R = _based_on(_pickling, kind)(file, reduce, keep)
+    pickler: R = _based_on(_pickling, cast(type, kind))(file, reduce, keep)
     return pickler
 
 
