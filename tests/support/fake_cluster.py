@@ -232,7 +232,8 @@ def simulated_loop(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedLoop]:
     loop = SimulatedLoop()
     surroundings = Surroundings("node", "127.0.0.1", None, False, False, end_own_process)
     monkeypatch.setattr("paxos_ray.citizen.endpoints.ray_surroundings", lambda _: surroundings)
-    monkeypatch.setattr("paxos_ray.citizen.snapshots.chunks._ray_get", lambda held, timeout: held)
+    store = SimpleNamespace(get=lambda held, timeout: held)
+    monkeypatch.setattr("paxos_ray.citizen.snapshots.chunks.on_ray", store)
     monkeypatch.setattr("ray.is_initialized", lambda: True)  # all callees are in this process
     monkeypatch.setattr(clock, "_ms", lambda: int(loop.time() * 1000))
     monkeypatch.setattr(clock.TimeoutClock, "start", lambda _: None)  # no work here takes long
