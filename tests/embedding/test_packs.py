@@ -125,3 +125,19 @@ def test_nothing_is_packed_below_the_feature_level(embed, tmp_path, monkeypatch)
     actor = embed().actors("blocks", Blocks)["a"]
     actor.write(KEYS, 0)
     assert actor.digest() == state(0) and not any(value_files(tmp_path / "state" / "shop"))
+
+
+def test_a_pack_that_the_voters_lose_while_the_archive_is_down_is_sent_again(
+    embed, tmp_path, monkeypatch
+):
+    upload, lost = ArchivedValues.upload, []
+
+    def lose_the_first(self, content, source):
+        if not lost:  # as if the voters were replaced, which copies only the values with keys
+            lost.append(source.__self__.delete(content.id))
+        return upload(self, content, source)
+
+    monkeypatch.setattr(ArchivedValues, "upload", lose_the_first)
+    island = embed(archive=tmp_path / "archive")
+    assert island.actors("blocks", Blocks)["a"].write(KEYS, 0, timeout_s=SOON_S) == 1
+    assert set(pack_sizes(island)) == {each.name for each in tmp_path.glob("archive/values/*")}

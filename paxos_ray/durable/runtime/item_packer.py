@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
-from paxos_ray.client.large_values import CallDeadline, prolong
+from paxos_ray.client.large_values import CallDeadline, is_stored
 from paxos_ray.durable.calling.large_values import Loan
 from paxos_ray.durable.calling.packed_items import PackReader
 from paxos_ray.durable.host.slots import Turn
@@ -157,6 +157,7 @@ class ItemPacker:
         """Wait until the island's archive, if any, has a pack.
 
         The archive's log then never waits for the pack, and citizens can delete it at any time.
+        Raises `TimedOut` if the pack must be sent again. It has no key yet, so new voters lack it.
         """
         stores = self._client.link.value_stores
         deadline = CallDeadline("archiving a large value", None)
@@ -177,7 +178,8 @@ class ItemPacker:
                     f"{turn.method} is waiting for the island's archive to accept its large "
                     "changes. Run `paxos-ray status` to see whether the archive is slow or failing"
                 )
-            prolong(stores, [content], deadline)
+            if not is_stored(stores, content, deadline):  # asking also keeps it from expiring
+                raise TimedOut("the voters no longer have the pack")
             blocking.sleep(next_attempt.left_s())
 
     def _count_archived(self, size: int) -> None:
