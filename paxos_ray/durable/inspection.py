@@ -496,6 +496,13 @@ def _array_from_buffer(
     return array
 
 
+def _array_view(load: Callable[..., Any], shape: Any, dtype: Any, whole: Any, *rest: Any) -> Any:
+    """Wrap NumPy's `ndarray`, which is `load`."""
+    if isinstance(whole, _UnloadedArray):
+        return _array_from_buffer(load, _UnloadedBuffer(0, 0), dtype, shape)
+    return load(shape, dtype, whole, *rest)
+
+
 class _Reader(pickle.Unpickler):
     def __init__(
         self,
@@ -527,6 +534,8 @@ class _Reader(pickle.Unpickler):
                 return self._code_of
             case "numpy", "_frombuffer" if self._has_buffers:
                 return partial(_array_from_buffer, self._import(package, module, name))
+            case "numpy", "ndarray" if self._has_buffers:
+                return partial(_array_view, self._import(package, module, name))
             case "numpy", "_reconstruct" if self._has_buffers:
                 return _UnloadedArray
             case "numpy", "_reconstruct":  # it accepts no stand-in for a user's subclass

@@ -103,6 +103,20 @@ def test_the_tensors_that_a_release_stored_are_read(island):
     assert resume(island, models.FILE, models.Model)["torch"].read() == expected.read()
 
 
+def test_a_sparse_tensor_does_not_break_torch_load(boxes, tmp_path):
+    torch.save(torch.ones(2), tmp_path / "saved")
+    boxes["a"].run("self.it = torch.ones(MB // 8).to_sparse()")
+    for _ in range(3):  # a host has several threads
+        assert boxes["a"].get(f"torch.load({str(tmp_path / 'saved')!r}).tolist()") == [1, 1]
+
+
+def test_frames_that_share_memory_still_copy_on_write(island, boxes):
+    boxes["a"].run("self.it = pd.DataFrame(np.ones((9, 2))); self.first = self.it[:2]")
+    island.kill_hosts()
+    boxes["a"].run("self.it.iat[0, 0] = 2")
+    assert boxes["a"].get("self.first.iat[0, 0]") == 1
+
+
 def test_a_loaded_tensor_can_be_resized(island, boxes):
     boxes["a"].run("self.it = torch.ones(MB); self.empty = torch.ones(0)")
     island.kill_hosts()

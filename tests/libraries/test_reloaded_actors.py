@@ -379,7 +379,7 @@ class Keeper:
         (lambda: Gate(torch.zeros(1)), "its class"),
         (lambda: changed(pd.Series([1]), lambda each: setattr(each, "log", os)), "`log`"),
         (lambda: np.ma.array([1], mask=[1], hard_mask=True), "its hard mask"),
-        (lambda: {"a": (a := np.zeros(4)), "b": {"w": a[:2]}}, "`self.a` and `self.b['w']` share"),
+        (lambda: {"a": (a := np.zeros(4)[1:]), "b": {"w": a[:2]}}, "and `self.b['w']` share"),
         (lambda: {"a": (a := torch.zeros(4)), "b": a.numpy()}, "`self.a` and `self.b` share"),
         (lambda: {"a": (a := torch.zeros(4)), "b": a.view(torch.int32)}, "and `self.b` share"),
     ],

@@ -242,8 +242,9 @@ class ActorClass:
                     packed = self.splitter.pack_plain(attributes, earlier)
             if packed is None:
                 split = partial(self.splitter.pack, self.reducer.reduce, earlier, self.test_load)
-                packed = as_state(split, instance)
-                self.reducer.check_views(attributes)
+                wholes: dict[int, Any] = {}
+                packed = as_state(partial(split, wholes=wholes), instance)
+                self.reducer.check_views(attributes, wholes)
         except BuffersTooLarge as error:
             raise TooLarge(f"the call was undone: this {self.name} is too large: {error}") from None
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything

@@ -4,7 +4,9 @@ This module never imports a library, except to load a state that contains its va
 """
 
 import sys
+from collections import defaultdict
 from collections.abc import Callable
+from contextlib import suppress
 from ctypes import c_ubyte, memmove
 from importlib import import_module
 from pickle import PickleBuffer
@@ -50,6 +52,50 @@ def reduce_arrow_slice(array: Any) -> Reduction | None:
         return None
     reduced: Reduction = compact.__reduce__()
     return reduced
+
+
+def find_wholes(arrays: list[Any]) -> dict[int, Any]:
+    """Find the NumPy arrays that span all the memory of which other `arrays` are views.
+
+    Returns them by the ID of the array that owns that memory.
+    """
+    families = defaultdict[int, list[Any]](list)
+    for array in arrays:
+        families[id(_owner_of(array))].append(array)
+    wholes: dict[int, Any] = {}
+    for owner_id, family in families.items():
+        for array in family if len(family) > 1 else ():
+            owner = _owner_of(array)
+            is_whole = array.nbytes == owner.nbytes and array.flags.forc and owner.flags.forc
+            if is_whole and array.flags.writeable and array.dtype.kind in "biufc":
+                wholes.setdefault(owner_id, array)
+    return wholes
+
+
+def whole_of(value: Any, wholes: dict[int, Any]) -> Any:
+    """Return the result of `find_wholes` that a value is or is a view of, or else None."""
+    is_array = wholes and type(value) is sys.modules["numpy"].ndarray and value.size
+    return wholes.get(id(_owner_of(value))) if is_array else None
+
+
+def reduce_view(view: Any, whole: Any) -> Reduction:
+    """Reduce a NumPy array so that it is loaded as a view of a contiguous one."""
+    offset = view.__array_interface__["data"][0] - whole.__array_interface__["data"][0]
+    reduced = type(view), (view.shape, view.dtype, whole, offset, view.strides)
+    return reduced if view.flags.writeable else (*reduced, False, None, None, type(view).setflags)
+
+
+def release_sparse_tensors() -> None:
+    """Release the sparse tensors that this thread has unpickled.
+
+    Torch keeps them for the next `torch.load` to validate, which a test load's would fail.
+    """
+    with suppress(Exception):  # it releases them even if they are invalid
+        sys.modules["torch._utils"]._validate_loaded_sparse_tensors()  # noqa: SLF001
+
+
+def _owner_of(array: Any) -> Any:
+    return array.base if type(array.base) is type(array) else array
 
 
 def _reduce_array(array: Any) -> tuple[Reduction, int]:

@@ -16,7 +16,7 @@ from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE, LostHandle, is_ray_handle
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import reduce_in_state
-from paxos_ray.durable.states.buffer_reducers import reduce_arrow_slice
+from paxos_ray.durable.states.buffer_reducers import reduce_arrow_slice, whole_of
 from paxos_ray.durable.states.loaded_code import LoadedCode
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
@@ -159,8 +159,11 @@ class StateReducer:
             self._steps_with_rows.add(name)
             self._warn(_ROW_WARNING.format(name, model.__qualname__))
 
-    def check_views(self, attributes: dict[str, Any]) -> None:
-        """Warn if an attribute is an array that shares writable memory with another array."""
+    def check_views(self, attributes: dict[str, Any], wholes: dict[int, Any]) -> None:
+        """Warn if an attribute is an array that shares writable memory with another array.
+
+        Views of `wholes` need no warning. See `find_wholes`.
+        """
         numpy = sys.modules.get("numpy")
         if numpy is None or (numpy.ndarray not in self._ordinary and self._extras is None):
             return
@@ -175,6 +178,7 @@ class StateReducer:
             first, second = (arrays[name] for name in names)
             have_array = numpy.ndarray in (type(first), type(second))
             stay_views = not have_array and first.dtype == second.dtype
+            stay_views |= all(whole_of(each, wholes) is not None for each in (first, second))
             if first is not second and not stay_views:
                 # NumPy may give up after `max_work`, or be unable to read a tensor.
                 with suppress(RuntimeError, TypeError, ValueError):

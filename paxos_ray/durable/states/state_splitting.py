@@ -7,6 +7,7 @@ It does pass a large one to its file unchanged, however, so the file takes it ou
 
 import os
 import pickle
+import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from io import BytesIO
@@ -16,7 +17,14 @@ from typing import Any, Final, NoReturn
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.data.buffer_index import CHUNK_BYTES
-from paxos_ray.durable.states.buffer_reducers import BufferReducer, buffer_reducer
+from paxos_ray.durable.states.buffer_reducers import (
+    BufferReducer,
+    buffer_reducer,
+    find_wholes,
+    reduce_view,
+    release_sparse_tensors,
+    whole_of,
+)
 from paxos_ray.durable.states.state_buffers import Buffers, LiveBuffers
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.user_code.by_value import Catalogue, pack
@@ -79,14 +87,18 @@ class StateSplitter:
         load: Callable[[bytes, Iterable[Any]], object] | None,
         value: Any,
         most_bytes: int | None = None,
+        wholes: dict[int, Any] | None = None,
     ) -> Packed:
         """Pickle a value, sharing unchanged chunks with an `earlier` copy of its buffers.
 
-        If given, `load` must be able to load the result. Raises `BuffersTooLarge`, `PickleTooLarge`
-        if the pickle exceeds `most_bytes`, or any error from pickling and loading.
+        If given, `load` must be able to load the result, and `wholes` receives the arrays whose
+        views stay views (see `find_wholes`). Raises `BuffersTooLarge`, `PickleTooLarge` if the
+        pickle exceeds `most_bytes`, or any error from pickling and loading.
         """
         with HomeClientScope(self._client):
             file = self._dump(value, reduce, most_bytes, earlier is not None or self.is_enabled)
+            if wholes is not None and file.wholes:
+                wholes |= file.wholes
             pickled = file.getvalue()
             buffers = None
             if file.live.views:
@@ -106,6 +118,11 @@ class StateSplitter:
         file = _File(reduce, most_bytes, splits)
         if splits:
             pack(value, self._catalogue, file.reduce, file, file.keeps_inline)
+            # A view can precede the whole array, so this takes a second pass.
+            if len(file.arrays) > 1 and (wholes := file.find_wholes()):
+                file = _File(reduce, most_bytes, splits)
+                file.wholes = wholes
+                pack(value, self._catalogue, file.reduce, file, file.keeps_inline)
         else:
             pack(value, self._catalogue, reduce, file)
         return file
@@ -124,6 +141,9 @@ def _test_load(
         if buffers is None:
             raise
         load(pickled, buffers)
+    finally:
+        if "torch._utils" in sys.modules:
+            release_sparse_tensors()
 
 
 class _File(BytesIO):
@@ -132,6 +152,8 @@ class _File(BytesIO):
     Attributes:
         live: The out-of-band buffers.
         lent: The same buffers for a test load, which cannot change the actor through them.
+        arrays: The NumPy arrays.
+        wholes: The arrays whose views are stored as views. See `find_wholes`.
     """
 
     def __init__(self, reduce: Reduce, most_bytes: int | None, splits: bool) -> None:
@@ -144,6 +166,8 @@ class _File(BytesIO):
         self._buffer_bytes = 0
         self.live = LiveBuffers([], [])
         self.lent: list[Any] = []
+        self.arrays: list[Any] = []
+        self.wholes: dict[int, Any] = {}
 
     def reduce(self, value: Any) -> tuple[Any, ...] | None:
         """See `Reduce`."""
@@ -153,8 +177,18 @@ class _File(BytesIO):
         if cls not in self._reducers:
             self._reducers[cls] = buffer_reducer(cls)
         if (reducer := self._reducers[cls]) is not None:
+            if self.wholes and (whole := whole_of(value, self.wholes)) is not None:
+                if whole is not value:
+                    return reduce_view(value, whole)
+            elif cls.__name__ == "ndarray":
+                self.arrays.append(value)
             reduced, self._origin = reducer(value)
         return reduced
+
+    def find_wholes(self) -> dict[int, Any]:
+        """See `find_wholes`. Frames that were loaded as views would not copy on write."""
+        has_frames = any(str(cls.__module__).startswith("pandas") for cls in self._reducers)
+        return {} if has_frames else find_wholes(self.arrays)
 
     def keeps_inline(self, buffer: pickle.PickleBuffer) -> bool:
         """Take a buffer out of band or return True, as pickle's `buffer_callback`."""

@@ -96,6 +96,25 @@ def test_each_kind_of_value_is_loaded_as_pickle_would_load_it(island, boxes, val
     assert repr(copy.deepcopy(found.attributes))
 
 
+@pytest.mark.parametrize("size", [12, 120_000])
+def test_views_of_a_stored_array_stay_views(island, boxes, size, caplog):
+    make = f"""
+flat = np.zeros({size})
+self.layers = [flat[4:].reshape(2, -1).T, flat[::-3], flat[1:3].view('u1'), flat[:0]]
+self.fixed, self.flat, self.other = np.broadcast_to(flat[:2], (2, 2)), flat, np.ones(9)[:2]
+"""
+    shown = "[(a.sum(), a.shape, a.flags.writeable) for a in (*self.layers, self.fixed, self.flat)]"
+    box, plain = boxes["a"], Box()
+    for code in make, "self.flat += 1", "self.layers[0][1] = 5; self.layers[1] *= 2":
+        box.run(code)
+        plain.run(code)
+        island.kill_hosts()
+        assert box.get(shown) == box.peek(shown) == plain.get(shown)
+    assert "share memory" not in caplog.text
+    fixed = boxes.inspect("a").attributes["fixed"]
+    assert (fixed.shape if size == 12 else fixed.fields["shape"]) == (2, 2)
+
+
 def test_a_small_state_stays_one_pickle(traffic, boxes):
     assert traffic.chunks_of(boxes["a"], "self.array = noise(60_000); self.b = bytes(60_000)") == 0
     assert (boxes.inspect("a").attributes["array"] == noise(60_000)).all()
