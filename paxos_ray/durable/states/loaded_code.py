@@ -70,6 +70,7 @@ class LoadedCode(Protocol):
 
     def lend_names(self) -> None:
         """Let standard pickle find copied code. The process must run no other deployment."""
+        return  # it already finds imported code
 
 
 def check_not_moved(cls: type, former_packages: Collection[str]) -> type:
