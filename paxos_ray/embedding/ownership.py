@@ -80,10 +80,6 @@ class Ownership:
                 raise StorageError(directory, f"it cannot be written: {error.strerror}") from None
             raise
 
-    def note_ending(self) -> None:
-        """Record that this process is shutting down on request."""
-        self.note(is_ending=True)
-
     def note(self, **fields: Any) -> None:
         """Update fields in `owner`, and in its file unless `release` was called."""
         with self._writing:

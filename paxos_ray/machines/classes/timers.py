@@ -153,12 +153,6 @@ class Timers:
         row = self._schedule.get(name)
         return None if row is None else row.scheduled
 
-    def rows(
-        self, start: str | None = None, end: str | None = None
-    ) -> Iterator[tuple[str, Scheduled]]:
-        """Iterate over names and timers from `start` (inclusive) to `end` (exclusive)."""
-        return ((name, row.scheduled) for name, row in self._schedule.items(start, end))
-
     def set(self, name: str, due: int, every: int | None, *call: Any) -> None:
         """See `Schedule.set`."""
         if self._schedule is _NO_TIMERS:
@@ -172,10 +166,6 @@ class Timers:
     def next(self) -> int | None:
         """See `Schedule.next`."""
         return self._schedule.next()
-
-    def is_due(self, now: int) -> bool:
-        """See `Schedule.is_due`."""
-        return self._schedule.is_due(now)
 
     def take(self, now: int) -> tuple[str, tuple[str, bytes]]:
         """Take a due timer with `Schedule.take` and return its name, method and payload."""
