@@ -194,8 +194,9 @@ def finder(released: str) -> Callable[[str], Any]:
 
 
 # Cloudpickle pickles a class by name only if its module is already in `sys.modules`.
-_PARENTS = f"{PACKAGE}.actors", f"{PACKAGE}.actors.standard", f"{PACKAGE}.embedding.clients"
-for _name in (*_PARENTS, *NAMES):
+# If a pickle is what first imports the package, the module's parents must exist too.
+_PARENTS = "actors", "actors.standard", "embedding.clients", "machines.pickling"
+for _name in (*(f"{PACKAGE}.{_parent}" for _parent in _PARENTS), *NAMES):
     if _name.removeprefix(f"{PACKAGE}.") not in _PACKAGES:
         sys.modules[_name] = ModuleType(_name)
         vars(sys.modules[_name]).update(__getattr__=finder(_name), __path__=[])

@@ -184,6 +184,12 @@ def test_no_released_module_hides_a_present_one() -> None:
     assert [path for path in files if path.exists()] == []
 
 
+def test_each_released_module_has_a_parent() -> None:
+    """Otherwise a process cannot load a pickle that names it before importing the package."""
+    for released in NAMES:
+        import_module(released.rpartition(".")[0])
+
+
 def test_each_released_name_is_found() -> None:
     for released, names in NAMES.items():
         for name in names:
