@@ -1,6 +1,7 @@
 """`paxos-ray actors limit`: changes, stops and resumes a limit."""
 
 from dataclasses import replace
+from functools import partial
 from typing import Annotated, Any
 
 import typer
@@ -77,7 +78,7 @@ def limit(
             option = (
                 {"max_runs": new} if limit_name == "max_runs" else {"limits": {limit_name: new}}
             )
-            target.call(secret.attach(target.name).actors, target.group, **option)
+            target.call(partial(secret.attach(target.name).actors, target.group, **option))
         else:
             change = actors.stop_admission if stop else actors.resume_admission
             target.call(change, limit_name)
