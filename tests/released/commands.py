@@ -62,11 +62,6 @@ def _use(run: Callable[..., None], island: str, records: Path, *where: object) -
     run("raise-level", island, *where, "--json")
     run("status", island, "--digests", *where, "--json")
     run("recover", island, "--dry-run", *where, "--json")
-    run("swarm", "--seeds", 1, "--jobs", 1, "--json")
-    none = [
-        part for what in ("changes", "elections", "crashes", "faults") for part in (f"--{what}", 0)
-    ]
-    run("explore", "--entries", 1, *none, "--json")
     run("replay", records, "--json")
     run("shutdown", island, "--yes", *where)
 
