@@ -68,6 +68,30 @@ except ModuleNotFoundError as error:
     assert "paxos_ray.new" in refusal and "installed after this process started" in refusal
 
 
+EMBEDDED = """
+import paxos_ray
+class Order:
+    def count(self):
+        return 1
+island = paxos_ray.embed("shop", storage="data")
+island.actors("orders", Order)["ann"].count()
+"""
+
+FIRST_USES = """
+class Job:
+    @paxos_ray.workflow
+    async def work(self):
+        return await paxos_ray.step(abs, -2)
+island.set("numbers").add(island.actors("jobs", Job)["ann"].work())
+island.backup("shop.backup")
+print(island.set("numbers").contains(2))
+"""
+
+
+def test_an_embedded_island_first_uses_features_after_an_upgrade(site: Path) -> None:
+    assert run_through_upgrade(site, EMBEDDED, FIRST_USES) == "True"
+
+
 def test_a_command_that_has_waited_for_a_lock_runs(site: Path) -> None:
     before, _, after = LOCK_PROGRAM.strip().rpartition("\n")
     arguments = "sys.argv[1:] = '600', 'echo held'"

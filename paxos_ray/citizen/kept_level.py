@@ -14,10 +14,13 @@ A citizen also offers no higher level while stored code needs another Python. Se
 """
 
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
-from paxos_ray.citizen.state import CitizenState
 from paxos_ray.machines.level import LEVEL, OLDEST_SERVED
-from paxos_ray.storage.disk import Disk
+
+if TYPE_CHECKING:
+    from paxos_ray.citizen.state import CitizenState
+    from paxos_ray.storage.disk import Disk
 
 
 def kept_level(state: CitizenState) -> int:

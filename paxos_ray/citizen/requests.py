@@ -6,15 +6,15 @@
 import asyncio
 import threading
 import time
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.citizen.kept_level import keep_level
-from paxos_ray.storage.page_source import PageRequest
-from paxos_ray.storage.state_copy import CopyPart, CopyPosition
 from paxos_ray.wire import requests
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.requests import Handler, RowsAnswer
+
+if TYPE_CHECKING:
+    from paxos_ray.citizen.citizen import Citizen
 
 
 class ActingLease:
@@ -52,6 +52,8 @@ def citizen_handlers(citizen: Citizen) -> list[Handler]:
         return citizen.catch_up.request_after(request.since, request.id, request.cookie)
 
     def read_rows(request: requests.ReadRows) -> RowsAnswer:
+        from paxos_ray.storage.state_copy import CopyPart, CopyPosition
+
         position = CopyPosition(*request.position)
         found = snapshots.next_part(position, request.with_references, request.streamed)
         if isinstance(found, CopyPart):
@@ -59,6 +61,8 @@ def citizen_handlers(citizen: Citizen) -> list[Handler]:
         return RowsAnswer(snapshot=tuple(found))
 
     def read_pages(request: requests.ReadPages) -> tuple[Any, ...] | None:
+        from paxos_ray.storage.page_source import PageRequest
+
         part = snapshots.read_pages(PageRequest(request.ticket, request.digests))
         return None if part is None else tuple(part)
 

@@ -1,5 +1,7 @@
 """The `paxos-ray` command-line interface. `paxos-ray --help` lists the commands."""
 
+import atexit
+import gc
 import os
 import signal
 import sys
@@ -11,10 +13,16 @@ from paxos_ray.cli.signals import exit_on_interrupt
 
 __all__ = ["main"]
 
+_GC_THRESHOLD = 100_000
+
 
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
     """Run the CLI and exit. `arguments` defaults to the process's command line."""
     is_program = arguments is None
+    if is_program:
+        # Most objects belong to modules, which are useless to scan, and most of all at exit.
+        gc.set_threshold(_GC_THRESHOLD)
+        atexit.register(gc.freeze)
     with exit_on_interrupt():
         try:
             import paxos_ray.system  # noqa: F401

@@ -20,7 +20,6 @@ from paxos_ray.durable.calling.context_base import CallingContext, calling_step
 from paxos_ray.durable.calling.descriptions import about
 from paxos_ray.durable.calling.port import call_store, note_use
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
-from paxos_ray.durable.collections.stored_items import read_items
 from paxos_ray.durable.data.deployment_fields import Layouts
 from paxos_ray.durable.data.protocol import (
     CANCEL_TURN,
@@ -504,6 +503,8 @@ class Actors[T](Messages):
         Raises:
             InvalidArgument: An argument is invalid, or the collection does not exist.
         """
+        from paxos_ray.durable.collections.stored_items import read_items
+
         limit = integer("limit", limit, 1)
         reverse = flag("reverse", reverse)
         collection = text("collection", collection)

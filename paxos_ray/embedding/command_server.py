@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, override
+from typing import TYPE_CHECKING, Any, override
 from weakref import WeakSet
 
 from paxos_ray.client.event_loop import in_thread, shared_loop
@@ -27,7 +27,6 @@ from paxos_ray.embedding.command_calls import (
     Stage,
     Welcome,
 )
-from paxos_ray.embedding.hosts import EmbeddedHosts
 from paxos_ray.embedding.ownership import Ownership
 from paxos_ray.embedding.remote_sessions import RemoteSessions, RemoteWatch
 from paxos_ray.embedding.server import EmbeddedServer
@@ -43,6 +42,9 @@ from paxos_ray.wire.calls import Call, Receiver, Routes
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.errors import NotAdmitted, PaxosError
 from paxos_ray.wire.requests import unknown_request_error
+
+if TYPE_CHECKING:
+    from paxos_ray.embedding.hosts import EmbeddedHosts
 
 # How long the previous owner's commands have to reconnect before their sessions are closed.
 _RETURN_TIMEOUT_S = 3.0

@@ -11,9 +11,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.durable.code.program_hosts import GroupVariables, SharedEnvironment
-from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.workflows.processes import Process
-from paxos_ray.local.processes import LocalProcesses
 from paxos_ray.local.server import Done, IslandServer
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
@@ -29,6 +27,8 @@ from paxos_ray.wire.requests import REQUEST, PlainRequest, parse_request
 if TYPE_CHECKING:
     from paxos_ray.durable.data.deployment_fields import Deployed
     from paxos_ray.durable.runtime.service import HostService
+    from paxos_ray.durable.runtime.step_processes import ProcessSweeper
+    from paxos_ray.local.processes import LocalProcesses
 
 
 UNSETTLED_POLL_INTERVAL_S = 0.01
@@ -181,6 +181,7 @@ class LocalHosts(HostsWithoutRay, SharedEnvironment):
 
     async def _supervise(self, client: Client) -> None:
         from paxos_ray.durable.calling.port import ask_island
+        from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 
         sweeper = ProcessSweeper(self.processes, partial(ask_island, client))
         sweeping: asyncio.Task[None] | None = None

@@ -5,11 +5,15 @@ import sys
 
 import pytest
 
+import paxos_ray
 from paxos_ray.cli.commands.catalogue import COMMANDS
 from paxos_ray.cli.commands.registration import Command
 
 HELP_BUDGET = 20
 """The most modules of the package that `paxos-ray --help` may import."""
+
+FOLDER_BUDGET = 540
+"""The same for a command that opens an embedded island which no program is running."""
 
 # The modules without a file only stand for those of earlier releases.
 PROGRAM = """
@@ -35,6 +39,26 @@ def test_the_help_keeps_its_budget_of_modules() -> None:
     assert "paxos_ray.cli.app" in own
     assert len(own) <= HELP_BUDGET, own
     assert not imported & {"ray", "pydantic", "apsw"}
+
+
+@pytest.mark.slow
+def test_a_command_on_a_folder_keeps_its_budget_of_modules(tmp_path) -> None:
+    paxos_ray.embed("shop", storage=tmp_path).shutdown()
+    imported = imported_by("status", "shop", "--address", str(tmp_path))
+    own = {name.removeprefix("paxos_ray.") for name in imported if name.startswith("paxos_ray.")}
+    assert 0.85 * FOLDER_BUDGET < len(own) <= FOLDER_BUDGET
+    assert "ray" not in imported
+    assert not own & {"durable.host.slots", "embedding.hosts", "citizen.archiver"}
+
+
+@pytest.mark.slow
+def test_an_applications_open_file_is_flushed_at_exit(tmp_path) -> None:
+    """Commands skip the last garbage collection, which alone frees such a module's variables."""
+    (tmp_path / "shop.py").write_text("log = open('log', 'w'); log.write('text')\ndef f(): pass")
+    command = [sys.executable, "-m", "paxos_ray.cli", "runs", "check", "shop", "orders"]
+    command += ["shop:Missing", "--address", "."]
+    subprocess.run(command, cwd=tmp_path, capture_output=True, check=False)
+    assert (tmp_path / "log").read_text() == "text"
 
 
 def test_a_command_of_a_group_imports_no_other_commands() -> None:

@@ -45,8 +45,8 @@ class Program(NamedTuple):
 
 PROGRAMS = {
     "definition": Program("from paxos_ray import workflow, step", 150, "client.client"),
-    "call": Program(CALL, 710, "durable.workflows.execution durable.workflows.run"),
-    "run": Program(RUN, 790),
+    "call": Program(CALL, 685, "durable.workflows.execution durable.workflows.run"),
+    "run": Program(RUN, 745),
 }
 
 

@@ -28,12 +28,21 @@ class Process(NamedTuple):
 
 
 PROCESSES = {
-    "launching program": Process("island.launch", 601, "durable.host durable.runtime"),
-    "citizen": Process("citizen.actor", 450, "client.client coordinator durable.host handles"),
-    "starter": Process("transport.starter transport.registry", 222, "citizen storage"),
+    "launching program": Process("island.launch", 505, "durable.host durable.runtime"),
+    "citizen": Process(
+        "citizen.actor citizen.citizen", 380, "client.client coordinator durable.host handles"
+    ),
+    # Ray imports the class of each actor that a process gets a handle to.
+    "command on Ray": Process(
+        "cli.commands.islands island.ray_cluster remote_clients.attach coordinator.coordinator "
+        "coordinator.deputy citizen.actor",
+        382,
+        "citizen.citizen core.legislator durable.host.host storage.disk",
+    ),
+    "starter": Process("transport.starter transport.registry", 208, "citizen storage"),
     "detached step": Process(
         "hosting.step_actor durable.runtime.detached.detached transport.registry",
-        672,
+        550,
         "citizen coordinator durable.host.host island storage",
     ),
 }
@@ -46,5 +55,6 @@ def test_a_process_keeps_its_budget_of_modules(process: Process) -> None:
     imported = subprocess.check_output(command, text=True).split()
     own = {name.removeprefix("paxos_ray.") for name in imported if name.startswith("paxos_ray.")}
     assert own.issuperset(process.starts_with.split())
-    assert not own.intersection(f"{process.spares} {TOOLS}".split())
+    tools = {tool for tool in TOOLS.split() if not process.starts_with.startswith(tool)}
+    assert not own.intersection([*process.spares.split(), *tools])
     assert len(own) <= process.budget

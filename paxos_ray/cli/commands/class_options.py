@@ -1,5 +1,7 @@
 """The class argument and related options shared by `deploy` and `runs check`."""
 
+import atexit
+import gc
 import os
 import sys
 from collections.abc import Callable
@@ -116,6 +118,7 @@ def imported(name: str, redact: Callable[[str], str] = str) -> Any:
     if package.is_dir() or package.with_suffix(".py").is_file():
         sys.path.insert(0, os.path.abspath("src"))
     sys.path.insert(0, os.getcwd())
+    atexit.unregister(gc.freeze)  # the application's files may be closed only by a collection
     try:
         return resolve_name(name)
     except (Exception, SystemExit) as error:  # exit code 0 must not be mistaken for success

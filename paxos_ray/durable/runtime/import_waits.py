@@ -17,7 +17,7 @@ from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.failures import paused, with_misfit
 from paxos_ray.durable.host.turns.turn_results import CALLS, Outcome, TurnKind
-from paxos_ray.durable.workflows.execution import Misfit
+from paxos_ray.durable.workflows.journal import Misfit
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.run_rows import PAUSED, RunKey
 from paxos_ray.retry import Backoff

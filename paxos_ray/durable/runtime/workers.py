@@ -22,10 +22,12 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from paxos_ray.durable.host.slots import Turn
 from paxos_ray.system import children_of_thread, real_time
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.host.slots import Turn
 
 WAITING_S: Final = 0.001
 """How long a blocked method may delay other turns before another thread becomes the lead."""

@@ -35,7 +35,6 @@ from paxos_ray.durable.calling.port import lazy_hosts, note_use
 from paxos_ray.durable.calling.waiters import Waiter, reporting_to
 from paxos_ray.durable.data.protocol import RESTART_STEP, ActorName
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
-from paxos_ray.durable.workflows.client.going_back import plan_rewind
 from paxos_ray.durable.workflows.client.relatives import Family, read_family
 from paxos_ray.durable.workflows.client.request_names import REQUEST_MARK
 from paxos_ray.durable.workflows.moves import POLL_INTERVAL_S
@@ -300,6 +299,8 @@ class RunRequests:
             if new_keys:
                 raise InvalidArgument("new_keys needs a from_step: name the step to go back to")
             return await self._send_retry(None, keep_version)
+        from paxos_ray.durable.workflows.client.going_back import plan_rewind
+
         step = text("from_step", from_step)
         history = await self.history()
         plan = await plan_rewind(self._waiter, self._name, self._handle, history, step, new_keys)
