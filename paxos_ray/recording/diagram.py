@@ -148,19 +148,24 @@ class Diagram:
         }
 
 
-def diagram(files: Sequence[Path]) -> Diagram:
+def diagram(files: Sequence[Path], root: Path | None = None) -> Diagram:
     """Build a space-time diagram from the records of one run.
 
     A truncated last line is ignored.
 
     Args:
         files: The run's record files.
+        root: The directory that file names in the diagram are relative to. By default, only base
+            names are used.
 
     Raises:
         RecordError: A file is not a valid record.
         OSError: A file cannot be read.
     """
-    readers = [_TrackReader(number, path) for number, path in enumerate(files)]
+    readers = [
+        _TrackReader(number, path, str(path.relative_to(root)) if root else path.name)
+        for number, path in enumerate(files)
+    ]
     result = Diagram([reader.track for reader in readers], [])
     requests: dict[tuple[Any, ...], _Request] = defaultdict(lambda: _Request([], []))
     for reader in sorted(readers, key=lambda reader: reader.track.restarts):
@@ -196,7 +201,7 @@ class _Request(NamedTuple):
 class _TrackReader:
     """Reads one record."""
 
-    def __init__(self, number: int, path: Path) -> None:
+    def __init__(self, number: int, path: Path, name: str) -> None:
         self.messages: list[tuple[tuple[Any, ...], Message]] = []
         self.arrivals: list[tuple[tuple[Any, ...], _Arrival]] = []
         self.governments: dict[int, Seats] = {}
@@ -208,7 +213,7 @@ class _TrackReader:
             line = next(lines)
             try:
                 ping, timeout = (line.fields["options"][option] for option in ("ping", "timeout"))
-                self.track = Track(line.fields["id"], path.name, ping_ms=ping, timeout_ms=timeout)
+                self.track = Track(line.fields["id"], name, ping_ms=ping, timeout_ms=timeout)
                 for line in lines:
                     self._read_line(line)
             except Torn:
