@@ -22,6 +22,16 @@ from tests.released.manual import Manual
 HERE = Path(__file__).parent
 
 INTENDED = {
+    **dict.fromkeys(
+        (
+            "`paxos_ray.simulation.Tally` is gone: importing it fails",
+            "`paxos_ray.simulation.explore` is gone: importing it fails",
+            "`paxos_ray.simulation.record_schedule` is gone: importing it fails",
+            "there is no command `paxos-ray explore` any more",
+            "there is no command `paxos-ray swarm` any more",
+        ),
+        "the simulator moved to tests/simulator, as the changelog says",
+    ),
     "`paxos_ray.NestedObjectRef` is gone: importing it fails": (
         "what it warned of is an error now, as the changelog says"
     ),
