@@ -43,12 +43,12 @@ from paxos_ray.remote_clients.attached_proxy import (
     AttachedProxy,
     ClientLink,
     Target,
-    log,
     outage_timeouts_s,
 )
 from paxos_ray.remote_clients.island_proxy import IslandProxy, on_response
 from paxos_ray.remote_clients.remote_client import GatewayClient
 from paxos_ray.retry import Backoff, Deadline, spawn
+from paxos_ray.system.logs import log
 from paxos_ray.wire import calls
 from paxos_ray.wire.addresses import Endpoint, parse_gateway
 from paxos_ray.wire.calls import Call
