@@ -139,6 +139,8 @@ class Surface:
             if any(name.count(".") == 1 for name in aliases):
                 return None
         signature = inspect.signature(cls, annotation_format=Format.STRING)
+        if fields_of(cls) and "keywords" in signature.parameters:
+            return None  # a wrapper in 0.18 hides the arguments, which are the fields
         hints = self._hints(cls.__init__) | self._hints(cls)
         for parameter in signature.parameters.values():
             private = [c for c in classes_in(hints.get(parameter.name)) if c not in self._aliases]
