@@ -75,7 +75,8 @@ def refuse_older_relay(island: str, actor: Any) -> None:
         run_in_relay = call_ray(function_runner, actor)
         if run_in_relay is None:
             return
-        level = call_ray(ray.get, call_ray(run_in_relay, highest_level), timeout=_ANSWER_TIMEOUT_S)
+        call = call_ray(run_in_relay, highest_level)
+        level: Any = call_ray(ray.get, call, timeout=_ANSWER_TIMEOUT_S)
         if level < OLDEST_SERVED:
             raise UpgradeNeeded(
                 f"the coordinator or deputy of island {island!r} still runs paxos_ray 0.17 or "
