@@ -6,8 +6,8 @@ from functools import partial
 from typing import Any, override
 
 from paxos_ray.client.live_iterator import seconds_of
-from paxos_ray.client.tracing import active_api
 from paxos_ray.durable.island_actors import HostIsland
+from paxos_ray.durable.runtime.observability.spans import flush_spans
 from paxos_ray.embedding.program import finish_running_work
 from paxos_ray.embedding.running import RunningIsland
 from paxos_ray.embedding.single_node import SingleNodeIsland
@@ -95,10 +95,7 @@ class EmbeddedIsland(SingleNodeIsland):
         finally:  # not earlier, since steps may call `attach` in the grace period
             if embedded_islands.get(self.name) == self._admit:
                 del embedded_islands[self.name]
-        if active_api() is not None:
-            from paxos_ray.durable.runtime.observability.spans import flush_spans
-
-            flush_spans()
+        flush_spans()
         if not is_closed:
             raise TimedOut(f"island {self.name!r} did not close its files within {limit_s:g} s")
 

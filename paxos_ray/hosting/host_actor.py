@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import ray
 
 from paxos_ray.client.event_loop import in_thread, shared_loop
+from paxos_ray.durable.runtime.observability.spans import flush_spans
 from paxos_ray.machines.errors import InvalidClass, UnknownObject
 from paxos_ray.system.files import raise_file_limit
 from paxos_ray.system.process_changes import Hold
@@ -122,7 +123,6 @@ class Host:
     async def flush(self) -> None:
         """Export the remaining spans and log the remaining failures, before the host is killed."""
         from paxos_ray.client.tracing import FLUSH_TIMEOUT_S
-        from paxos_ray.durable.runtime.observability.spans import flush_spans
         from paxos_ray.retry import Deadline
 
         await in_thread(lambda: flush_spans(interrupts=True))

@@ -163,6 +163,7 @@ class LocalHosts(HostsWithoutRay, SharedEnvironment):
 
     def _new_service(self, client: Client, name: str, id: str, deployment: Deployed) -> HostService:
         """Create a host with its code. Raises `InvalidClass`."""
+        from paxos_ray.durable.runtime import requests  # noqa: F401 - the first may come at exit
         from paxos_ray.durable.runtime.service import HostService
 
         return HostService(client, name, id, deployment, self.processes)
