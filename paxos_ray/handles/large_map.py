@@ -6,7 +6,8 @@ from typing import Any
 from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import ArgumentFailed
-from paxos_ray.client.large_values import PATIENCE_S, CallDeadline, fetch, is_lost, is_stored, send
+from paxos_ray.client.large_values import PATIENCE_S as PATIENCE_S
+from paxos_ray.client.large_values import CallDeadline, fetch, is_lost, is_stored, send
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.handles.comparable import Comparable
 from paxos_ray.handles.idempotency import IdempotencyKey, takes_key

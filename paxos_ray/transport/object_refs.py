@@ -169,3 +169,7 @@ def _translate_error(error: Exception, limit_s: float | None) -> Exception:
             "call was not made"
         )
     return error if isinstance(error, (TimedOut, RayNotInitialised)) else ArgumentFailed(error)
+
+
+class NestedObjectRef(UserWarning):
+    """A warning that is no longer issued. Stored code may refer to it by name."""

@@ -92,7 +92,7 @@ def split_key(key: str) -> tuple[str, str]:
 def format_keys(keys: Iterable[str], max_keys: int = 100) -> str:
     """Format the first `max_keys` of these `REFERENCES_MAP` keys for a user-facing message."""
     ordered = sorted(keys)
-    named = map(_describe_key, ordered[:max_keys])
+    named = dict.fromkeys(map(_describe_key, ordered[:max_keys]))  # packs share one description
     more = f" and {len(ordered) - max_keys:,} more" if len(ordered) > max_keys else ""
     return ", ".join(named) + more
 

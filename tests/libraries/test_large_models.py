@@ -192,3 +192,13 @@ def test_a_query_may_fill_the_caches_of_a_frame(island, boxes, rows):
         assert "2020" in box.get(f"repr({read})")
     with pytest.raises(QueryWrites):
         box.get("self.it.iloc.__setitem__((3, 2), 0)")
+
+
+@pytest.mark.parametrize("kind", ["csr_array", "csc_matrix"])
+def test_a_query_may_check_the_format_of_a_sparse_matrix(boxes, kind):
+    pytest.importorskip("scipy.sparse")
+    box = boxes["a"]
+    box.run(f"from scipy import sparse; self.it = sparse.{kind}(np.eye(5))")
+    assert box.get("self.it.sum(), self.it.max(), self.it.has_sorted_indices") == (5, 1, True)
+    with pytest.raises(QueryWrites):
+        box.get("self.it.data.fill(2)")

@@ -42,7 +42,7 @@ def public(kinds, *packages):
         (module.__name__, name): getattr(module, name)
         for module in modules
         for name in module.__all__
-        if isinstance(getattr(module, name), kinds) and name not in (*SIMULATOR, "NestedObjectRef")
+        if isinstance(getattr(module, name), kinds) and name not in SIMULATOR
     }
 """
 

@@ -51,9 +51,6 @@ def backup(
     The file can be on this machine or at a URL such as s3://bucket/shop.backup. Use `restore` to
     launch an island from it.
     """
-    from paxos_ray.island.backups.large_values import FOLDER
-    from paxos_ray.storage.locations import names_in
-
     with cluster.running(address):
         written = secret.attach(name).backup(
             target, timeout_s=timeout, encrypt_to=encrypt_to or None
@@ -65,8 +62,8 @@ def backup(
         )
     else:
         say(f"The island {name} was written to {url}: {written.size:,} bytes.")
-        if names_in(written.url + FOLDER):
-            say(f"Its large values and arrays are in {url}{FOLDER}, so copy that directory too.")
+        if size := written.values_size:
+            say(f"Keep {url}.values/ with it, which has {size:,} bytes of large values and arrays.")
 
 
 def archive(

@@ -201,8 +201,8 @@ def check_size(name: str, size: int) -> None:
     if size > MESSAGE_BYTES:
         raise TooLarge(
             f"{name} is {size:,} bytes with its global variables and arguments, and the limit is "
-            f"{MESSAGE_BYTES:,}: load large values in a method marked with @paxos_ray.transient, "
-            "or at module level with source=True"
+            f"{MESSAGE_BYTES:,}: load large values in a method marked with "
+            "@paxos_ray.transient(constant=True), or at module level with source=True"
         )
 
 

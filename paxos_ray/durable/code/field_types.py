@@ -215,7 +215,7 @@ class _ShapeReader:
         return self._class_shape(cls, parts)
 
     def _class_shape(self, cls: type, arguments: tuple[Shape, ...]) -> Shape:
-        if issubclass(cls, DurableCollection):
+        if DurableCollection in cls.__mro__:
             return ((ITEMS, arguments),)
         if issubclass(cls, Enum) and getattr(self._cls, "model_config", {}).get("use_enum_values"):
             values = tuple(member.value for member in cls if type(member.value) in (str, int))

@@ -149,7 +149,13 @@ def state_digest(state: Any) -> bytes:
     return _StateReader().digest(state)
 
 
-_CACHING = "ExtensionArray", "ExtensionDtype"
+_CACHING = (
+    ("pandas.api.extensions", "ExtensionArray"),
+    ("pandas.api.extensions", "ExtensionDtype"),
+    ("scipy.sparse", "sparray"),
+    ("scipy.sparse", "spmatrix"),
+)
+_CACHES = "_cache", "_has_canonical_format", "_has_sorted_indices"
 
 
 class _StateReader(GraphReader):
@@ -160,7 +166,7 @@ class _StateReader(GraphReader):
             return b"+" + self.of(count_arguments(value))
         if is_instance(value, "pyarrow", "Array"):  # a stored slice may include other rows
             return b"A" + self.of([str(value.type), table_content(value)])
-        if any(is_instance(value, "pandas.api.extensions", name) for name in _CACHING):
+        if any(is_instance(value, *kind) for kind in _CACHING):
             return b"P" + self.of(_without_cache(value.__reduce_ex__(4)))
         if added := added_attributes(value):
             return self._state(added) + self._without_added(value)
@@ -175,9 +181,9 @@ class _StateReader(GraphReader):
 
 
 def _without_cache(reduction: Any) -> Any:
-    """Remove the dict in which a pandas column or type memoizes its properties when it is read."""
+    """Remove the attributes in which a value memoizes its properties when it is read."""
     if type(reduction) is dict:
-        return {name: each for name, each in reduction.items() if name != "_cache"} or None
+        return {name: each for name, each in reduction.items() if name not in _CACHES} or None
     if type(reduction) is tuple:
         return tuple(each for each in map(_without_cache, reduction) if each is not None)
     return reduction

@@ -232,8 +232,8 @@ class _File(BytesIO):
         if self._buffer_bytes > MAX_BUFFER_BYTES:
             raise BuffersTooLarge(
                 f"its arrays, tensors and bytes exceed the limit of {MAX_BUFFER_BYTES:,} bytes. "
-                "Spread them over several actors, or load those that never change in a "
-                "@paxos_ray.transient attribute"
+                "Spread them over several actors, or load those that never change with "
+                "@paxos_ray.transient(constant=True)"
             )
         self.live.views.append(view)
         self.live.origins.append(origin)

@@ -276,4 +276,4 @@ def _write_files(
         replacement.reserve(values, report)
         lost = save_values(client, url, values, report, encryption)
         replacement.check_lock()
-        return backup, lost
+        return replace(backup, values_size=sum(each.size for each in values)), lost

@@ -1,7 +1,7 @@
 """Backup files: ZIP files that contain an island's state and its description."""
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -40,6 +40,8 @@ class Backup:
         python: The Python version that wrote the backup.
         lost_values: The large map and key of each large value that is missing from the backup
             because the island had lost it.
+        values_size: The bytes of large values and arrays that `Island.backup` stored outside the
+            file, in the directory with the same name plus `.values`.
     """
 
     url: str
@@ -50,6 +52,7 @@ class Backup:
     release: str
     python: str
     lost_values: tuple[tuple[str, str], ...] = ()
+    values_size: int = field(default=0, compare=False)
 
     __repr__ = redacted_repr
 

@@ -46,6 +46,7 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.user_code.reductions.http_credentials import format_redacted
 from paxos_ray.system import real_time
+from paxos_ray.wire.errors import ValueLost
 
 _MIGRATION_WARNING: Final = (
     "produces different results for the same state. A query could not store the result, as "
@@ -254,10 +255,10 @@ def _with_buffers(runner: LoadingRunner, turn: Turn, state: bytes) -> Packed:
 
 
 def _cannot_load(code: ActorClass, error: BaseException) -> MigrationFailed:
-    return MigrationFailed(
-        f"this {code.name} cannot be loaded: {format_redacted(error)}. Its state is kept: "
-        "deploy code that can load it, or delete the actor"
-    )
+    reason = f"this {code.name} cannot be loaded: {format_redacted(error)}"
+    if not isinstance(error, ValueLost):  # that has its own advice
+        reason += ". Its state is kept: deploy code that can load it, or delete the actor"
+    return MigrationFailed(reason)
 
 
 class ActorMigration:

@@ -85,7 +85,7 @@ class StateLimit:
     def _advice(self, actor: Any, size: int) -> str:
         name = self._class.largest_attribute(actor)
         advice = f"{_ADVICE}; the largest attribute is `self.{name}`" if name else _ADVICE
-        advice += ". Load a value that never changes in a @paxos_ray.transient attribute"
+        advice += ". Load a value that never changes with @paxos_ray.transient(constant=True)"
         if max(size, self._state_bytes) < MAX_STATE_BYTES:
             advice += ". You can also raise state_bytes, up to 8 MiB"
         return advice if self._class.splitter.is_enabled else f"{advice}. {_UPGRADE_ADVICE}"
