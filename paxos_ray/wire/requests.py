@@ -85,9 +85,9 @@ class Handler(NamedTuple):
     function: Callable[[Any], Any]
 
 
-@dataclass_transform(frozen_default=True, eq_default=False, kw_only_default=True)
+@dataclass_transform(frozen_default=True, kw_only_default=True)
 class Request[A]:
-    """A request whose response type is `A`. Each subclass is a dataclass."""
+    """A request whose response type is `A`. Each subclass is a frozen dataclass."""
 
     entry: ClassVar[str]
     """The Ray actor method that receives the request."""
@@ -114,8 +114,7 @@ class Request[A]:
         cls.has_deputy = has_deputy
         cls.entry = entry
         cls.has_references = has_references
-        # Every generated method slows startup, so only type checkers enforce `frozen`.
-        CLASSES[cls.__name__] = dataclasses.dataclass(kw_only=True, eq=False, repr=False)(cls)
+        CLASSES[cls.__name__] = dataclasses.dataclass(frozen=True, kw_only=True)(cls)
 
     @classmethod
     def handler(cls, function: Callable[[Self], A | Awaitable[A]]) -> Handler:

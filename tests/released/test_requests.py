@@ -25,4 +25,4 @@ def test_a_stored_call_has_the_same_request(name: str) -> None:
     entry, call = STORED[name]
     (plain,) = unpack(NO_SECRET, entry, base64.b85decode(call))
     request = parse_request(*plain)
-    assert (request.entry, request.plain()) == (entry, BY_NAME[name].plain())
+    assert (request.entry, request) == (entry, BY_NAME[name])

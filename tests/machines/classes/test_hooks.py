@@ -12,6 +12,7 @@ from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.context import Context, Event
 from paxos_ray.machines.operations import encode_pass
 from paxos_ray.machines.replica import registry as objects_module
+from paxos_ray.machines.replica.kinds import KINDS
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.user_code.by_value import pack
 from tests.machines.shop import Shop
@@ -58,7 +59,7 @@ class Bell:
 
 @pytest.fixture
 def shop(log: Any, monkeypatch: pytest.MonkeyPatch) -> Shop:
-    monkeypatch.setitem(objects_module.KINDS, "bell", Bell)
+    monkeypatch.setitem(KINDS, "bell", Bell)
     return Shop(log)
 
 
