@@ -8,6 +8,7 @@ import inspect
 import logging
 import pkgutil
 import re
+from annotationlib import Format, get_annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import pairwise
@@ -52,7 +53,7 @@ def missing(internal: dict[str, str], anchors: set[str]) -> Iterator[str]:
 
 def _members_of(cls: type) -> Iterator[str]:
     """Yield the names a class defines or annotates, and the attributes its constructor sets."""
-    yield from (*vars(cls), *cls.__annotations__)
+    yield from (*vars(cls), *get_annotations(cls, format=Format.FORWARDREF))
     if inspect.isfunction(constructor := vars(cls).get("__init__")):
         for owner, access in pairwise(dis.get_instructions(constructor)):
             if owner.argval == "self" and access.opname == "STORE_ATTR":
