@@ -17,7 +17,8 @@ class Comparable:
 
     __slots__ = ()
 
-    _client: Client
+    if TYPE_CHECKING:  # `typing.get_type_hints` must work on the public subclasses
+        _client: Client
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Comparable) or _compares_by_identity():

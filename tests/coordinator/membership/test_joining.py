@@ -149,7 +149,9 @@ def test_a_new_citizen_that_dies_is_no_longer_waited_for(monkeypatch: pytest.Mon
 
     async def introduce(*_: object) -> bytes:
         identity = Identity("b", "rome", "b's cookie", founder=False)
-        introduction = Introduction(identity, 1, "here", 0, False, Settings(), TargetSize(1, 3))
+        introduction = Introduction(
+            identity, 1, "here", 0, False, Settings(), TargetSize(1, 3), highest_level=1
+        )
         return pack_answer(NO_SECRET, "introduce", introduction)
 
     asyncio.run(run())

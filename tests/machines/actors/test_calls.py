@@ -34,6 +34,8 @@ def test_only_the_state_machines_name_operations_by_strings():
     for path in PACKAGE.rglob("*.py"):
         named = set(re.findall(r"""["']actors\.(\w+(?=["'])|[{%])""", path.read_text("utf-8")))
         allowed = operations if path.is_relative_to(PACKAGE / "machines") else set()
+        if path.name == "released_names.py":
+            allowed = {"standard"}  # the name of a former package
         assert named <= allowed, f"{path}: use query_of, change_of or wire_name"
 
 

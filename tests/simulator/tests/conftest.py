@@ -1,6 +1,7 @@
 """Fixtures for the tests of the simulator."""
 
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
@@ -24,3 +25,9 @@ def separate_reads(monkeypatch: pytest.MonkeyPatch) -> None:
 def program(capsys: pytest.CaptureFixture[str]) -> Callable[..., RunResult]:
     """A function that runs `python -m tests.simulator` with the given arguments."""
     return lambda *arguments: run_captured(main, arguments, capsys)
+
+
+@pytest.fixture(autouse=True)
+def importable_in_workers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a swarm's processes import `tests`, which pytest imports without `sys.path`."""
+    monkeypatch.syspath_prepend(Path(__file__).parents[3])
