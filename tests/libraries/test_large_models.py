@@ -202,3 +202,15 @@ def test_a_query_may_check_the_format_of_a_sparse_matrix(boxes, kind):
     assert box.get("self.it.sum(), self.it.max(), self.it.has_sorted_indices") == (5, 1, True)
     with pytest.raises(QueryWrites):
         box.get("self.it.data.fill(2)")
+
+
+def test_a_table_is_not_stored_in_the_private_format_of_ray(boxes, monkeypatch):
+    import pyarrow
+    from ray._private.arrow_serialization import _arrow_table_reduce
+    from ray.cloudpickle import CloudPickler
+
+    monkeypatch.setitem(CloudPickler.dispatch, pyarrow.Table, _arrow_table_reduce)  # as `init` does
+    boxes["a"].run("self.it = pa.table({'a': np.arange(MB)}).slice(5, 10)")
+    found = boxes.inspect("a")
+    assert repr(found.attributes) == "{'it': Table(shape=(10, 1))}"
+    assert found.state_bytes + found.buffer_bytes < 5_000

@@ -132,6 +132,8 @@ class StateReducer:
             return reduction(value)
         if is_instance(value, "pyarrow", "Array"):
             return reduce_arrow_slice(value)
+        if is_instance(value, "pyarrow", "Table") or is_instance(value, "pyarrow", "Schema"):
+            return tuple(value.__reduce__())  # Ray would use a private format of its own
         if reduced := reduce_converted(value):
             return reduced
         is_suspect = may_be_unfaithful(cls) and not may_have_extras(value)
