@@ -97,12 +97,14 @@ class QuotaWatch:
         pause_s = self._renewal_pause_s / (_SPEEDUP_WHILE_FULL if is_full else 1)
         if now >= self._renewed_at + pause_s and (deployed := self.meter.take_uncertain()):
             extra_s = deployed.size_bytes / _CHECKPOINT_BYTES_PER_S
-            self._renewed_at, self._renewal_pause_s = now, _CHECKPOINT_PAUSE_S + extra_s
+            self._renewed_at = now
+            self._renewal_pause_s = _CHECKPOINT_PAUSE_S + extra_s
             self._renew(deployed)
         verdict = self.meter.verdict()
         if verdict == self._verdict and now < self._verdict_at + _REPEAT_VERDICT_S:
             return None
-        self._verdict, self._verdict_at = verdict, now
+        self._verdict = verdict
+        self._verdict_at = now
         return verdict
 
     def _share(self, replica: Replica) -> float:
@@ -126,7 +128,8 @@ class QuotaWatch:
                 break
         else:
             self._round = None
-        self._applied, self._measured_at = replica.applied, self._clock()
+        self._applied = replica.applied
+        self._measured_at = self._clock()
         # A longer slice was either paid for in advance or spent waiting for a CPU.
         self._took_s = min(self._measured_at - began, SLICE_S)
 

@@ -108,7 +108,8 @@ class Savepoints:
             if is_copy:
                 os.close(read_end)
                 self._wake_pipe = write_end
-                self._spent_s, self._limit_s = 0.0, INTERVAL_S
+                self._spent_s = 0.0
+                self._limit_s = INTERVAL_S
                 self._calls = []
                 return rollback
             os.close(write_end)
@@ -117,7 +118,8 @@ class Savepoints:
     def resumed(self, calls: list[CallRecord], took_s: float) -> None:
         """Record that the calls since the savepoint were replayed in `took_s` seconds."""
         self._calls = calls
-        self._spent_s, self._limit_s = took_s, INTERVAL_AFTER_FAILURE_S
+        self._spent_s = took_s
+        self._limit_s = INTERVAL_AFTER_FAILURE_S
 
     def roll_back(self, unanswered: CallRecord | None, attempts: tuple[FailedAttempt, ...]) -> None:
         """Wake the savepoint with a `Rollback` and exit this process."""

@@ -171,7 +171,8 @@ class HostEvents(GroupEvents):
 
     def __init__(self, router: Router, nodes: Nodes) -> None:
         super().__init__(router.events)
-        self._router, self._nodes = router, nodes
+        self._router = router
+        self._nodes = nodes
         self._lost: dict[str, dict[str, None]] = defaultdict(dict)  # hosts not yet replaced
         self._changing: set[str] = set()  # groups that need an event once they settle
 

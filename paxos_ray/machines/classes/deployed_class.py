@@ -72,7 +72,8 @@ class ConstantGuard:
         """Find the constants of `cls` and of the `functions` that will be called."""
         self.guarded = False
         """Whether calls are forbidden to modify constants (feature level 2 and later)."""
-        self._cls, self._functions = cls, tuple(functions)
+        self._cls = cls
+        self._functions = tuple(functions)
         self._constants, self.has_blind_spots = find_constants(self._cls, self._functions)
         self._checks: list[Callable[[], bool]] = []
         budget = MAX_COST
