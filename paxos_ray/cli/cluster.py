@@ -13,7 +13,7 @@ import os
 import re
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import paxos_ray
@@ -119,14 +119,17 @@ def is_available(address: str | None) -> bool:
     return _effective_address(address) != "auto" or bool(local_clusters())
 
 
-def warn_if_expected(address: str | None) -> None:
-    """Warn that the command starts its own cluster, if the user asked for a running one."""
+def running_or_new(address: str | None) -> AbstractContextManager[Place]:
+    """Use the running cluster, or start one on this machine unless `is_available`."""
+    if is_available(address):
+        return running(address)
     if is_named(address):
         say(
             "paxos-ray: the address `auto` found no running Ray cluster, so this command starts "
             "its own. To fail instead, pass the cluster's address as HOST:PORT.",
             style="yellow",
         )
+    return embedded()
 
 
 def is_named(address: str | None) -> bool:

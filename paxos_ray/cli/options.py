@@ -77,6 +77,11 @@ def yes_flag(help: str) -> Any:
     return typer.Option("--yes", "-y", help=help)
 
 
+def port(help: str = "Use 0 for any free port.") -> Any:
+    """Define a `--port` option for a command that runs a server."""
+    return typer.Option("--port", min=0, max=65535, metavar="PORT", help=help)
+
+
 def storage_directory(help: str) -> Any:
     """Define a `--storage` option with custom help text."""
     return typer.Option("--storage", metavar="DIR", help=help)

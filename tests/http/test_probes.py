@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.cli.commands.actor_lookup import KeyType
 from paxos_ray.cli.commands.http import _Api
+from paxos_ray.cli.commands.targets import KeyType
 from tests.http.answers import ROPE, problem
 from tests.support.soon import SOON_S, until
 

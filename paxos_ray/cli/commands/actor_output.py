@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Any
 
-from paxos_ray.cli.commands.actor_lookup import key_json
+from paxos_ray.cli.commands.targets import key_json
 from paxos_ray.cli.commands.values import value_json
 from paxos_ray.cli.output.render import cell, print_table, table
 from paxos_ray.cli.output.status_table import runs_text, turn_json

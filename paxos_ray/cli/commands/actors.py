@@ -1,30 +1,29 @@
-"""`paxos-ray actors`: lists, calls, inspects and scales durable actors."""
+"""`paxos-ray actors`: lists, calls, inspects and scales durable actors, and sets their limits."""
 
 import math
 import sys
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from paxos_ray.cli import cluster, folders
-from paxos_ray.cli.commands.actor_lookup import (
+import paxos_ray
+from paxos_ray.cli import folders, secret
+from paxos_ray.cli.commands.actor_output import inspection_json, inspection_lines, show_activity
+from paxos_ray.cli.commands.targets import (
     ActorKey,
-    Group,
-    Key,
+    ActorTarget,
+    GroupTarget,
+    IslandTarget,
     KeyType,
     OfType,
-    find_actors,
     key_json,
     parse_key,
     type_of,
-    within,
 )
-from paxos_ray.cli.commands.actor_output import inspection_json, inspection_lines, show_activity
-from paxos_ray.cli.commands.targets import ActorTarget, IslandTarget
 from paxos_ray.cli.commands.values import (
     Arguments,
     Exact,
@@ -36,10 +35,6 @@ from paxos_ray.cli.commands.values import (
 )
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import (
-    TIMEOUT_S,
-    Address,
-    IslandName,
-    Json,
     JsonLines,
     Timeout,
     integer,
@@ -58,6 +53,7 @@ from paxos_ray.cli.output.status_table import (
     actors_json,
     actors_table,
     group_notes,
+    limit_notes,
 )
 from paxos_ray.cli.signals import until_pipe_closes
 from paxos_ray.cli.ui.texts import key_text
@@ -82,8 +78,7 @@ def ls(target: IslandTarget) -> None:
 
 
 def keys(
-    name: IslandName,
-    group: Group,
+    target: GroupTarget,
     prefix: Annotated[
         str | None, typer.Argument(metavar="PREFIX", help="Only string keys with this prefix.")
     ] = None,
@@ -97,8 +92,6 @@ def keys(
     ] = None,
     key_type: OfType = KeyType.TEXT,
     count: Annotated[int | None, number("--count", "Print at most this many keys.")] = None,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
     as_json: JsonLines = False,
 ) -> None:
     """List the keys of existing actors.
@@ -107,15 +100,13 @@ def keys(
     """
 
     def scan(actors: Actors[Any], last: ActorKey | None) -> Iterator[ActorKey]:
-        while page := within(timeout, partial(actors.keys, prefix or None, after=last)):
+        while page := target.call(actors.keys, prefix or None, after=last):
             yield from page
             last = page[-1]
 
     start = None if after is None else parse_key(after, key_type)
-    with until_pipe_closes(), cluster.running(address):
-        for key in islice(
-            scan(find_actors(name, group, timeout), start), count and min(count, sys.maxsize)
-        ):
+    with until_pipe_closes(), target.actors() as actors:
+        for key in islice(scan(actors, start), count and min(count, sys.maxsize)):
             row = [key] if isinstance(key, str) else [key, type_of(key)]
             print_row(*([to_json(key_json(key))] if as_json else row))
 
@@ -138,9 +129,7 @@ def inspect(target: ActorTarget) -> None:
 
 
 def items(
-    name: IslandName,
-    group: Group,
-    actor: Key,
+    target: ActorTarget,
     collection: Annotated[
         str, typer.Argument(metavar="COLLECTION", help="An attribute, or a path like rooms.lobby.")
     ],
@@ -157,19 +146,15 @@ def items(
     ] = None,
     reverse: Annotated[bool, typer.Option("--reverse", help="List in reverse order.")] = False,
     count: Annotated[int | None, number("--count", "Print at most this many items.")] = None,
-    key_type: OfType = KeyType.TEXT,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
     as_json: JsonLines = False,
 ) -> None:
     """List the items of an actor's DurableList or DurableDict, each with its index or key."""
-    key, left = parse_key(actor, key_type), count or sys.maxsize
-    with until_pipe_closes(), cluster.running(address):
-        actors = find_actors(name, group, timeout, key)
+    key, left = target.key, count or sys.maxsize
+    with until_pipe_closes(), target.actors(key) as actors:
 
         def read(last: ActorKey | None, most: int) -> dict[Any, Any]:
             page = partial(actors.inspect_items, after=last, limit=most, reverse=reverse)
-            return within(timeout, partial(page, key, collection))
+            return target.call(page, key, collection)
 
         last = None
         if after is not None:
@@ -181,27 +166,19 @@ def items(
                 print_row(*([to_json(fields)] if as_json else [key_text(last), repr(value)]))
 
 
-def activity(
-    name: IslandName,
-    group: Group,
-    address: Address = None,
-    timeout: Timeout = 10.0,
-    as_json: Json = False,
-) -> None:
+def activity(target: GroupTarget, timeout: Timeout = 10.0) -> None:
     """Show running turns, and the turn count, errors and time for each method.
 
     Also counts the runs in each state. Here and in `status`, signals and cancellations that have
     not reached their runs yet are counted as waiting messages but are not listed.
     """
-    with cluster.running(address):
-        actors = find_actors(name, group, timeout)
+    with target.actors() as actors:
         status = actors.status(timeout_s=timeout)
         hosts = actors.activity(timeout_s=timeout)
     silent = [host.id for host in status.hosts if host.pid and host.id not in hosts]
-    if as_json:
+    if target.as_json:
         answers = {id: activity_json(host) for id, host in hosts.items()}
-        fields = {"hosts": answers, "silent_hosts": silent, "runs": status.runs}
-        print_json({"island": name, "group": group, **fields})
+        target.print_json(hosts=answers, silent_hosts=silent, runs=status.runs)
     else:
         show_activity(status, hosts.values(), silent)
 
@@ -298,12 +275,7 @@ def delete(
     target.print_result(deleted, deleted=deleted)
 
 
-@dataclass(frozen=True, kw_only=True)
-class _ErasedActor(ActorTarget):
-    timeout: Timeout = 300.0
-
-
-def erase(target: _ErasedActor) -> None:
+def erase(target: ActorTarget, timeout: Timeout = 300.0) -> None:
     """Erase an actor and its runs, messages and stored results. Print 1 if any existed, otherwise
     0.
 
@@ -311,32 +283,131 @@ def erase(target: _ErasedActor) -> None:
     new call creates a new actor. If the command is interrupted, run it again.
     """
     with target.actors(target.key) as actors:
-        erased = int(actors.erase(target.key, timeout_s=target.timeout))
+        erased = int(actors.erase(target.key, timeout_s=timeout))
     target.print_result(erased, erased=erased)
 
 
 def scale(
-    name: IslandName,
-    group: Group,
+    target: GroupTarget,
     hosts: Annotated[
         int, typer.Argument(metavar="HOSTS", parser=integer(1), help="The number of hosts.")
     ],
-    address: Address = None,
     timeout: Timeout = 120.0,
-    as_json: Json = False,
 ) -> None:
     """Set the number of hosts and wait until they are serving.
 
     No calls are lost while scaling.
     """
-    shows = quoted_command("actors", name, address=address)
-    with cluster.running(address):
-        actors = find_actors(name, group, timeout)
-        folders.require_program(name, "scaling")
+    shows = quoted_command("actors", target.name, address=target.address)
+    with target.actors() as actors:
+        folders.require_program(target.name, "scaling")
         with if_unfinished(lambda: f"Scaling continues: {shows} shows its progress."):
             actors.scale(hosts, timeout_s=timeout)
-        status = within(timeout, actors.status)
-    if as_json:
-        print_json({"island": name, **actors_json(status)})
+        status = target.call(actors.status)
+    _print_group(target, status)
+
+
+def limit(
+    target: GroupTarget,
+    limit_name: Annotated[
+        str, typer.Argument(metavar="LIMIT", help="The name of a step limit, or max_runs.")
+    ],
+    at_once: Annotated[
+        int | None, number("--at-once", "The maximum number of concurrent attempts or runs.")
+    ] = None,
+    per_minute: Annotated[
+        int | None, number("--per-minute", "The maximum number of starts per minute.")
+    ] = None,
+    rate: Annotated[int | None, number("--rate", "The maximum starts in any --period.")] = None,
+    period: Annotated[
+        float | None,
+        typer.Option("--period", metavar="SECONDS", help="The time window for --rate."),
+    ] = None,
+    create: Annotated[
+        bool, typer.Option("--create", help="Create the limit if it does not exist.")
+    ] = False,
+    lift: Annotated[
+        bool, typer.Option("--lift", help="Remove any bounds you do not specify.")
+    ] = False,
+    each_tenant: Annotated[
+        bool,
+        typer.Option(
+            "--each-tenant", help="Change the per-tenant bounds instead of the overall ones."
+        ),
+    ] = False,
+    stop: Annotated[
+        bool, typer.Option("--stop", help="Stop admitting new work under this limit.")
+    ] = False,
+    resume: Annotated[bool, typer.Option("--resume", help="Undo --stop.")] = False,
+) -> None:
+    """Change, stop or resume a limit while runs continue.
+
+    Bounds that you do not specify are unchanged unless you pass --lift.
+    """
+    try:
+        given = paxos_ray.Limit(at_once=at_once, per_minute=per_minute, rate=rate, period_s=period)
+    except paxos_ray.InvalidArgument:
+        raise typer.BadParameter(
+            "Pass either --per-minute, or --rate with a --period from 0.001 seconds to 366 days."
+        ) from None
+    changes_bounds = lift or given != paxos_ray.Limit()
+    if (stop and resume) or ((stop or resume) and (changes_bounds or each_tenant or create)):
+        raise typer.BadParameter("Pass --stop or --resume alone: each applies to the whole limit.")
+    if not (changes_bounds or stop or resume):
+        raise typer.BadParameter(
+            "Pass --at-once, --per-minute, --rate, --lift, --stop or --resume."
+        )
+    with target.actors() as actors:
+        limits = target.call(actors.status).limits
+        if limit_name != "max_runs" and limit_name not in limits and not create:
+            known = f"; available: {', '.join(map(repr, limits))}" if limits else ""
+            advice = ". Pass --create to add it" if changes_bounds else ""
+            raise CommandError(
+                f"{target.group!r} has no limit {limit_name!r}{known}{advice}", Exit.REFUSED
+            )
+        if changes_bounds:
+            new = _limit_of(limits.get(limit_name))
+            if each_tenant:
+                share = _changed(new.each_tenant or paxos_ray.Limit(), given, lift)
+                new = replace(new, each_tenant=share)
+            else:
+                new = _changed(new, given, lift)
+            option = (
+                {"max_runs": new} if limit_name == "max_runs" else {"limits": {limit_name: new}}
+            )
+            target.call(partial(secret.attach(target.name).actors, target.group, **option))
+        else:
+            change = actors.stop_admission if stop else actors.resume_admission
+            target.call(change, limit_name)
+        status = target.call(actors.status)
+    _print_group(target, status, limit_notes(status))
+
+
+def _print_group(
+    target: GroupTarget, status: paxos_ray.ActorsStatus, notes: Iterable[str] = ()
+) -> None:
+    if target.as_json:
+        print_json({"island": target.name, **actors_json(status)})
     else:
-        print_table(f"{name}: durable actors", actors_table([status]))
+        print_table(f"{target.name}: durable actors", actors_table([status]), notes)
+
+
+def _limit_of(status: paxos_ray.LimitStatus | None) -> paxos_ray.Limit:
+    if status is None:
+        return paxos_ray.Limit()
+    return paxos_ray.Limit(
+        at_once=status.at_once,
+        per_minute=status.per_minute,
+        rate=status.rate,
+        period_s=status.period_s,
+        each_tenant=status.each_tenant,
+    )
+
+
+def _changed(old: paxos_ray.Limit, given: paxos_ray.Limit, lift: bool) -> paxos_ray.Limit:
+    if lift:
+        return given
+    new = replace(old, at_once=given.at_once or old.at_once)
+    if given.per_minute or given.rate:
+        new = replace(new, per_minute=given.per_minute, rate=given.rate, period_s=given.period_s)
+    return new

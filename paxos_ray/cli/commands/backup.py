@@ -8,13 +8,12 @@ import typer
 from rich.table import Table
 
 import paxos_ray
-from paxos_ray.cli import cluster, folders, secret
+from paxos_ray.cli import folders, secret
 from paxos_ray.cli.commands import islands
 from paxos_ray.cli.commands.launch_options import EncryptTo, LaunchOptions
 from paxos_ray.cli.commands.targets import IslandTarget
 from paxos_ray.cli.exit_codes import Exit
 from paxos_ray.cli.options import (
-    Address,
     IslandName,
     Json,
     Timeout,
@@ -33,17 +32,15 @@ DecryptWith = Annotated[
 
 
 def backup(
-    name: IslandName,
-    target: Annotated[
+    target: IslandTarget,
+    destination: Annotated[
         str,
         typer.Argument(
             metavar="TARGET",
             help="The backup's path or URL. With a trailing slash, the directory to write it to.",
         ),
     ],
-    address: Address = None,
     timeout: Timeout = 120.0,
-    as_json: Json = False,
     encrypt_to: EncryptTo = None,
 ) -> None:
     """Back up a running island's entire state to a file.
@@ -51,17 +48,15 @@ def backup(
     The file can be on this machine or at a URL such as s3://bucket/shop.backup. Use `restore` to
     launch an island from it.
     """
-    with cluster.running(address):
-        written = secret.attach(name).backup(
-            target, timeout_s=timeout, encrypt_to=encrypt_to or None
-        )
+    with target.attached() as island:
+        written = island.backup(destination, timeout_s=timeout, encrypt_to=encrypt_to or None)
     url = paxos_ray.redact_url(written.url)
-    if as_json:
+    if target.as_json:
         print_json(
             {**fields_json(written), "url": url, "written_at": written.written_at.isoformat()}
         )
     else:
-        say(f"The island {name} was written to {url}: {written.size:,} bytes.")
+        say(f"The island {target.name} was written to {url}: {written.size:,} bytes.")
         if size := written.values_size:
             say(f"Keep {url}.values/ with it, which has {size:,} bytes of large values and arrays.")
 

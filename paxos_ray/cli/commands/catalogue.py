@@ -10,59 +10,55 @@ from paxos_ray.cli.exit_codes import exit_codes
 from paxos_ray.cli.options import TakesNumbers
 
 _COUNTER = {
-    "increment": Command("commands.counters:increment", cls=TakesNumbers),
-    "value": Command("commands.counters:value"),
+    "increment": Command("data:increment", cls=TakesNumbers),
+    "value": Command("data:read_counter"),
 }
 
 _MAP = {
-    "get": Command("commands.data:get"),
-    "delete": Command("commands.data:delete"),
-    "ls": Command("commands.data:ls"),
-    "put": Command("commands.data:put", cls=TakesNumbers),
-    "watch": Command(
-        "commands.data:watch", exits=exit_codes(timeout="nothing changed within --timeout")
-    ),
+    "get": Command("data:get"),
+    "delete": Command("data:delete"),
+    "ls": Command("data:ls"),
+    "put": Command("data:put", cls=TakesNumbers),
+    "watch": Command("data:watch", exits=exit_codes(timeout="nothing changed within --timeout")),
 }
 
 _QUEUE = {
-    "put": Command("commands.data:put_item", cls=TakesNumbers),
-    "take": Command(
-        "commands.data:take", exits=exit_codes(timeout="no item arrived within --timeout")
-    ),
-    "size": Command("commands.data:size"),
-    "dead": Command("commands.data:dead"),
-    "revive": Command("commands.data:revive"),
-    "drop": Command("commands.data:drop"),
+    "put": Command("data:put_item", cls=TakesNumbers),
+    "take": Command("data:take", exits=exit_codes(timeout="no item arrived within --timeout")),
+    "size": Command("data:size"),
+    "dead": Command("data:dead"),
+    "revive": Command("data:revive"),
+    "drop": Command("data:drop"),
 }
 
 _ACTORS = {
-    "ls": Command("commands.actors:ls"),
-    "keys": Command("commands.actors:keys"),
-    "activity": Command("commands.actors:activity"),
-    "inspect": Command("commands.actors:inspect", cls=TakesNumbers),
-    "items": Command("commands.actors:items", cls=TakesNumbers),
-    "call": Command("commands.actors:call", cls=TakesNumbers),
-    "send": Command("commands.actors:send", cls=TakesNumbers),
-    "cancel": Command("commands.actors:cancel", cls=TakesNumbers),
-    "drop": Command("commands.actors:drop", cls=TakesNumbers),
-    "delete": Command("commands.actors:delete", cls=TakesNumbers),
-    "erase": Command("commands.actors:erase", cls=TakesNumbers),
-    "scale": Command("commands.actors:scale", cls=TakesNumbers),
-    "limit": Command("commands.limits:limit", cls=TakesNumbers),
+    "ls": Command("actors:ls"),
+    "keys": Command("actors:keys"),
+    "activity": Command("actors:activity"),
+    "inspect": Command("actors:inspect", cls=TakesNumbers),
+    "items": Command("actors:items", cls=TakesNumbers),
+    "call": Command("actors:call", cls=TakesNumbers),
+    "send": Command("actors:send", cls=TakesNumbers),
+    "cancel": Command("actors:cancel", cls=TakesNumbers),
+    "drop": Command("actors:drop", cls=TakesNumbers),
+    "delete": Command("actors:delete", cls=TakesNumbers),
+    "erase": Command("actors:erase", cls=TakesNumbers),
+    "scale": Command("actors:scale", cls=TakesNumbers),
+    "limit": Command("actors:limit", cls=TakesNumbers),
 }
 
 _RUNS = {
-    "ls": Command("commands.runs:ls"),
-    "start": Command("commands.runs:start", cls=TakesNumbers),
-    "show": Command("commands.runs:show", cls=TakesNumbers),
-    "signal": Command("commands.runs:signal", cls=TakesNumbers),
-    "ask": Command("commands.runs:ask", cls=TakesNumbers),
-    "cancel": Command("commands.runs:cancel", cls=TakesNumbers),
-    "retry": Command("commands.runs:retry", cls=TakesNumbers),
-    "restart-step": Command("commands.runs:restart_step", cls=TakesNumbers),
-    "delete": Command("commands.runs:delete", cls=TakesNumbers),
+    "ls": Command("runs:ls"),
+    "start": Command("runs:start", cls=TakesNumbers),
+    "show": Command("runs:show", cls=TakesNumbers),
+    "signal": Command("runs:signal", cls=TakesNumbers),
+    "ask": Command("runs:ask", cls=TakesNumbers),
+    "cancel": Command("runs:cancel", cls=TakesNumbers),
+    "retry": Command("runs:retry", cls=TakesNumbers),
+    "restart-step": Command("runs:restart_step", cls=TakesNumbers),
+    "delete": Command("runs:delete", cls=TakesNumbers),
     "follow": Command(
-        "commands.runs:follow",
+        "runs:follow",
         cls=TakesNumbers,
         exits=exit_codes(
             refused="rejected, or the run failed or was cancelled",
@@ -70,35 +66,35 @@ _RUNS = {
         ),
     ),
     "check": Command(
-        "commands.run_check:check",
+        "run_check:check",
         cls=TakesNumbers,
         exits=exit_codes(
             wrong="a run could not continue or could not be checked",
             timeout="a replay exceeded --timeout, or the island did not respond",
         ),
     ),
-    "logs": Command("commands.run_logs:logs", cls=TakesNumbers),
+    "logs": Command("run_logs:logs", cls=TakesNumbers),
     "move": Command(
-        "commands.run_versions:move",
+        "runs:move",
         cls=TakesNumbers,
         exits=exit_codes(wrong="a run was not moved"),
     ),
-    "pin": Command("commands.run_versions:pin", cls=TakesNumbers),
+    "pin": Command("runs:pin", cls=TakesNumbers),
 }
 
 _MESSAGES = {
-    "dead": Command("commands.messages:dead"),
-    "revive": Command("commands.messages:revive"),
-    "drop": Command("commands.messages:drop"),
+    "dead": Command("messages:dead"),
+    "revive": Command("messages:revive"),
+    "drop": Command("messages:drop"),
 }
 
 _STORAGE = {
-    "ls": Command("commands.storage:ls"),
+    "ls": Command("storage:ls"),
     "check": Command(
-        "commands.storage:check",
+        "storage:check",
         exits=exit_codes(wrong="a file is corrupt, or an island cannot restart"),
     ),
-    "erase": Command("commands.storage:erase"),
+    "erase": Command("storage:erase"),
 }
 
 _APPLICATIONS: Entries = {
@@ -108,7 +104,7 @@ _APPLICATIONS: Entries = {
     ),
     "messages": Group("List, revive and drop dead messages.", _MESSAGES),
     "deploy": Command(
-        "commands.deploy:deploy",
+        "deploy:deploy",
         "Deploy a class from source, unless that would stop open runs.",
         cls=TakesNumbers,
         exits=exit_codes(
@@ -116,71 +112,67 @@ _APPLICATIONS: Entries = {
             refused="rejected, or the code is outdated",
         ),
     ),
-    "http": Command("commands.http:http", "Serve a durable actor class over HTTP until Ctrl-C."),
+    "http": Command("http:http", "Serve a durable actor class over HTTP until Ctrl-C."),
 }
 
 _WATCHING: Entries = {
     "status": Command(
-        "commands.islands:status",
+        "islands:status",
         "Show an island's health and recent events, or list all islands.",
     ),
     "ui": Command(
-        "commands.ui:ui",
+        "ui:ui",
         "Show live islands, or a recorded run, in a browser.",
     ),
     "top": Command(
-        "commands.top:top",
+        "top:top",
         "Show a live view of an island's health, rates and lag.",
     ),
     "events": Command(
-        "commands.events:events",
+        "events:events",
         "Print an island's failures, elections, backups and alarms.",
     ),
     "log": Command(
-        "commands.log:log",
+        "log:log",
         "Print an island's log entries as they are committed.",
         exits=exit_codes(timeout="no entry was committed within --timeout"),
     ),
 }
 
 _RUNNING: Entries = {
-    "launch": Command("commands.islands:launch", "Launch an island."),
-    "gateway": Command(
-        "commands.gateway:gateway", "Serve an island to Python clients outside its cluster."
-    ),
+    "launch": Command("islands:launch", "Launch an island."),
+    "gateway": Command("gateway:gateway", "Serve an island to Python clients outside its cluster."),
     "scale": Command(
-        "commands.islands:scale",
+        "islands:scale",
         "Scale an island to a given number of citizens.",
         cls=TakesNumbers,
     ),
     "autoscale": Command(
-        "commands.islands:autoscale",
+        "islands:autoscale",
         "Scale an island automatically based on its read rate.",
         cls=TakesNumbers,
     ),
-    "quota": Command(
-        "commands.quota:quota", "Show the quota and the largest objects, or set the quota."
-    ),
+    "quota": Command("quota:quota", "Show the quota and the largest objects, or set the quota."),
     "renew": Command(
-        "commands.islands:renew", "Replace all of an island's citizens and hosts, one at a time."
+        "islands:renew", "Replace all of an island's citizens and hosts, one at a time."
     ),
     "raise-level": Command(
-        "commands.islands:raise_level",
+        "islands:raise_level",
         "Commit to an upgrade that was made with renew --keep-level.",
     ),
     "shutdown": Command(
-        "commands.islands:shutdown",
+        "islands:shutdown",
         "Shut down an island. Its state is lost unless it is stored.",
     ),
 }
 
 _OBJECTS: Entries = {
-    "objects": Command("commands.data:objects", "List an island's objects and their kinds."),
+    "objects": Command("data:objects", "List an island's objects and their kinds."),
     "map": Group("Read, change and watch replicated maps.", _MAP),
     "queue": Group("Add items to replicated queues and take items from them.", _QUEUE),
     "counter": Group("Increment and read replicated counters.", _COUNTER),
     "lock": Command(
-        "commands.lock:lock",
+        "lock:lock",
         "Run a command while holding a lock.",
         exits=exit_codes(
             refused="rejected, or the lock was lost; see the message",
@@ -188,26 +180,24 @@ _OBJECTS: Entries = {
         ),
     ),
     "call": Command(
-        "commands.data:call", "Call a method on an object and print the result.", cls=TakesNumbers
+        "data:call", "Call a method on an object and print the result.", cls=TakesNumbers
     ),
 }
 
 _BACKUPS: Entries = {
-    "backup": Command(
-        "commands.backup:backup", "Back up a running island's entire state to a file."
-    ),
-    "restore": Command("commands.backup:restore", "Launch an island from a backup or an archive."),
+    "backup": Command("backup:backup", "Back up a running island's entire state to a file."),
+    "restore": Command("backup:restore", "Launch an island from a backup or an archive."),
     "release": Command(
-        "commands.backup:release",
+        "backup:release",
         "Resume an island that was restored with --hold.",
     ),
     "archive": Command(
-        "commands.backup:archive",
+        "backup:archive",
         "Show the points in time that can be restored from an archive.",
         exits=exit_codes(on_ray=False, refused="the archive cannot be read"),
     ),
     "verify": Command(
-        "commands.backup:verify",
+        "backup:verify",
         "Read an entire backup or archive and report any corruption.",
         exits=exit_codes(
             on_ray=False,
@@ -217,23 +207,23 @@ _BACKUPS: Entries = {
     ),
     "storage": Group("List, check and delete stored islands.", _STORAGE),
     "recover": Command(
-        "commands.recovery:recover", "Recover an island that has permanently lost its majority."
+        "recovery:recover", "Recover an island that has permanently lost its majority."
     ),
 }
 
 _TESTING: Entries = {
     "demo": Command(
-        "commands.demo:demo",
+        "demo:demo",
         "Count words while the leader is killed and the island scales.",
         exits=exit_codes(wrong="a count or a citizen's state is wrong"),
     ),
     "chaos": Command(
-        "commands.chaos:chaos",
+        "chaos:chaos",
         "Inject faults into a running island and check the results.",
         exits=exit_codes(wrong="a check failed, or a fault never occurred"),
     ),
     "replay": Command(
-        "commands.replay:replay_records",
+        "replay:replay_records",
         "Replay citizens' records and compare the results.",
         exits=exit_codes(
             on_ray=False,

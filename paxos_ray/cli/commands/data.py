@@ -1,10 +1,10 @@
-"""`paxos-ray map`, `queue`, `call` and `objects`: access to an island's data."""
+"""`paxos-ray map`, `queue`, `counter`, `call` and `objects`: access to an island's data."""
 
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from paxos_ray.cli import cluster, folders, secret
+from paxos_ray.cli import folders
 from paxos_ray.cli.commands.targets import IslandTarget
 from paxos_ray.cli.commands.values import (
     Arguments,
@@ -17,13 +17,10 @@ from paxos_ray.cli.commands.values import (
     value_json,
     value_text,
 )
-from paxos_ray.cli.exact import is_json
+from paxos_ray.cli.exact import LARGE_BITS, is_json
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import (
-    TIMEOUT_S,
-    Address,
-    IslandName,
-    Timeout,
+    integer,
     json_lines,
     number,
     time_limit,
@@ -42,15 +39,17 @@ from paxos_ray.cli.signals import until_pipe_closes
 if TYPE_CHECKING:
     from paxos_ray import Change, Island
 
-
 MapName = Annotated[str, typer.Argument(metavar="MAP", help="The name of the map.")]
 QueueName = Annotated[str, typer.Argument(metavar="QUEUE", help="The name of the queue.")]
 DeadId = Annotated[
     int | None, typer.Argument(metavar="[ID]", help="The item ID. Defaults to all dead items.")
 ]
+Prefix = Annotated[str, typer.Argument(metavar="PREFIX", help="Only keys with this prefix.")]
 Key = Annotated[str, typer.Argument(metavar="KEY", help="The key.")]
 Value = Annotated[str, typer.Argument(metavar="VALUE", help="The value; a string without --exact.")]
 # -- maps ------------------------------------------------------------------------------------
+
+CounterName = Annotated[str, typer.Argument(metavar="COUNTER", help="The name of the counter.")]
 
 
 def get(target: IslandTarget, map: MapName, key: Key) -> None:
@@ -104,41 +103,33 @@ def delete(
 
 
 def ls(
-    name: IslandName,
+    target: IslandTarget,
     map: MapName,
-    prefix: Annotated[
-        str, typer.Argument(metavar="PREFIX", help="Only keys with this prefix.")
-    ] = "",
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
+    prefix: Prefix = "",
     as_json: Annotated[bool, json_lines("per key")] = False,
 ) -> None:
     """List a map's keys and values, sorted by key."""
-    with cluster.running(address):
-        for key, value, version in secret.attach(name).map(map).scan(prefix, timeout_s=timeout):
+    with target.attached() as island:
+        for key, value, version in island.map(map).scan(prefix, timeout_s=target.timeout):
             row = {"key": key, "version": version, **value_json(value)}
             print_row(*([to_json(row)] if as_json else [key, value_text(value)]))
 
 
 def watch(
-    name: IslandName,
+    target: IslandTarget,
     map: MapName,
-    prefix: Annotated[
-        str, typer.Argument(metavar="PREFIX", help="Only keys with this prefix.")
-    ] = "",
+    prefix: Prefix = "",
     count: Annotated[int | None, number("--count", "Exit after this many changes.")] = None,
     timeout: Annotated[
         float | None, time_limit("Give up if nothing changes for this long.")
     ] = None,
-    address: Address = None,
     as_json: Annotated[bool, json_lines("per change")] = False,
 ) -> None:
     """Print changes to a map as they happen.
 
     Runs until Ctrl-C. Each line shows the change's log position, the key and the event.
     """
-    with until_pipe_closes(), cluster.running(address):
-        island = secret.attach(name)
+    with until_pipe_closes(), target.attached() as island:
         if island.objects().get(map) == "actors":  # a group's events are meant for its hosts
             raise CommandError(f"{map!r} is a group of durable actors, not a map", Exit.REFUSED)
         with island.map(map).watch(prefix=prefix, timeout_s=timeout) as changes:
@@ -208,18 +199,14 @@ def size(target: IslandTarget, queue: QueueName) -> None:
 
 
 def dead(
-    name: IslandName,
-    queue: QueueName,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Annotated[bool, json_lines("per item")] = False,
+    target: IslandTarget, queue: QueueName, as_json: Annotated[bool, json_lines("per item")] = False
 ) -> None:
     """List a queue's dead (permanently failed) items.
 
     Each line shows the ID, the number of attempts, the value and the reason, if any.
     """
-    with cluster.running(address):
-        found = secret.attach(name).queue(queue).dead(timeout_s=timeout)
+    with target.attached() as island:
+        found = island.queue(queue).dead(timeout_s=target.timeout)
     for id, value, priority, attempts, reason in found:
         row = {"id": id, "priority": priority, "attempts": attempts, **value_json(value)}
         if as_json:
@@ -299,3 +286,48 @@ def objects(target: IslandTarget) -> None:
     for object, kind in sorted(found.items()):
         rows.add_row(cell(object), cell(kind))
     print_table(f"{target.name}: {len(found)} objects", rows)
+
+
+# -- counters --------------------------------------------------------------------------------
+
+
+def increment(
+    target: IslandTarget,
+    counter: CounterName,
+    n: Annotated[
+        int, typer.Argument(metavar="N", help="The amount; may be negative.", parser=integer())
+    ] = 1,
+) -> None:
+    """Increment a counter exactly once and print its new value."""
+    with target.attached() as island:
+        result = island.counter(counter).increment(n, timeout_s=target.timeout)
+    _print_counter(target, counter, result)
+
+
+def read_counter(
+    target: IslandTarget,
+    counter: CounterName,
+    eventual: Annotated[
+        bool,
+        typer.Option(
+            "--eventual",
+            help="Read from any citizen. Works without a majority, but the value may be stale.",
+        ),
+    ] = False,
+) -> None:
+    """Print the value of a counter, including all acknowledged increments."""
+    consistency: Literal["eventual", "linearizable"] = "eventual" if eventual else "linearizable"
+    with target.attached() as island:
+        value = island.counter(counter).value.options(consistency=consistency)
+        # The API treats an unknown counter as 0, but a CLI user may have mistyped the name.
+        response: Any = value.remote()
+        result = response.if_unknown(None).result(timeout_s=target.timeout)
+    if result is None:
+        message = f"island {target.name!r} has no counter {counter!r}: it was never incremented"
+        raise CommandError(message, Exit.REFUSED)
+    _print_counter(target, counter, result)
+
+
+def _print_counter(target: IslandTarget, counter: str, value: int) -> None:
+    shown = value if value.bit_length() <= LARGE_BITS else hex(value)
+    target.print_result(value, counter=counter, value=shown)

@@ -13,8 +13,8 @@ import typer
 import paxos_ray
 from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands import class_options, run_check
-from paxos_ray.cli.commands.actor_lookup import Group, within
 from paxos_ray.cli.commands.class_options import imported, parse_keywords
+from paxos_ray.cli.commands.targets import Group, within
 from paxos_ray.cli.commands.values import Exact, parse_argument
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import ClusterAddress, IslandName, Json, number, time_limit

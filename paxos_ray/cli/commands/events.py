@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster, secret
-from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, Timeout, json_lines
+from paxos_ray.cli.commands.targets import IslandTarget
+from paxos_ray.cli.options import json_lines
 from paxos_ray.cli.output.render import fields_json, print_row, say, show_event, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 
@@ -20,21 +20,19 @@ POLL_INTERVAL_S = 0.5
 
 
 def events(
-    name: IslandName,
+    target: IslandTarget,
     follow: Annotated[
         bool,
         typer.Option("--follow", "-f", help="Keep printing new events until Ctrl-C or shutdown."),
     ] = False,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
     as_json: Annotated[bool, json_lines("per event")] = False,
 ) -> None:
     """Print an island's failures, elections, backups and alarms.
 
     The oldest event comes first. Times are local.
     """
-    with until_pipe_closes(), cluster.running(address):
-        island = secret.attach(name)
+    with until_pipe_closes(), target.attached() as island:
+        timeout = target.timeout
         for event in _follow(island, timeout) if follow else island.events(timeout_s=timeout):
             if as_json:
                 print_row(to_json(fields_json(event)))

@@ -27,10 +27,7 @@ def gateway(
     listen: Annotated[
         str, typer.Option("--listen", "--host", metavar="IP", help="The address to listen on.")
     ] = "127.0.0.1",
-    port: Annotated[
-        int,
-        typer.Option("--port", min=0, max=65535, metavar="PORT", help="Use 0 for any free port."),
-    ] = GATEWAY_PORT,
+    port: Annotated[int, options.port()] = GATEWAY_PORT,
     certificate: Annotated[
         Path | None,
         typer.Option(

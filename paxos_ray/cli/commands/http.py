@@ -9,15 +9,14 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple
 from urllib.parse import quote
-from uuid import UUID
 
 import typer
 
 import paxos_ray
 from paxos_ray.cli import cluster, options, secret
-from paxos_ray.cli.commands.actor_lookup import Group, KeyType, OfType
 from paxos_ray.cli.commands.class_options import imported
 from paxos_ray.cli.commands.launch_options import ArchiveOptions, Create
+from paxos_ray.cli.commands.targets import KEY_CLASSES, Group, KeyType, OfType
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.listeners import bind, is_loopback
 from paxos_ray.cli.options import Address, IslandName, storage_directory
@@ -38,7 +37,6 @@ TOKEN = "PAXOS_RAY_HTTP_TOKEN"
 _MIN_TOKEN_BYTES = 16
 _SHUTDOWN_TIMEOUT_S = 3  # streams never end on their own
 _EMBEDDED_SHUTDOWN_TIMEOUT_S = 1
-_KEY_TYPES = {KeyType.TEXT: str, KeyType.INTEGER: int, KeyType.UUID: UUID}
 _SIGNAL_TYPES = {"": Any, "bool": bool, "int": int, "float": float, "str": str}
 
 
@@ -101,10 +99,7 @@ def http(
     listen: Annotated[
         str, typer.Option("--listen", metavar="IP", help="The address to listen on.")
     ] = "127.0.0.1",
-    port: Annotated[
-        int,
-        typer.Option("--port", min=0, max=65535, metavar="PORT", help="Use 0 for any free port."),
-    ] = 8000,
+    port: Annotated[int, options.port()] = 8000,
     storage: Annotated[
         str | None, storage_directory("Start the island from this directory if it is not running.")
     ] = None,
@@ -249,7 +244,7 @@ class _Api(NamedTuple):
                 requests=requests,
                 if_open=if_open,
                 errors=errors,
-                key_type=_KEY_TYPES[self.key_type],
+                key_type=KEY_CLASSES[self.key_type],
                 show_progress=self.show_progress,
             )
             app = _application(routes, self.group, self.token)
@@ -266,12 +261,9 @@ def _serve_on_ray(
     address: str | None,
     listener: socket.socket,
 ) -> None:
-    starts_ray = not cluster.is_available(address)
-    if starts_ray:
-        cluster.warn_if_expected(address)
-    if starts_ray and storage is None:
+    if storage is None and not cluster.is_available(address):
         storage = ".paxos-ray"
-    with cluster.embedded() if starts_ray else cluster.running(address):
+    with cluster.running_or_new(address):
         # Load after connecting, because the module may import Ray.
         served, make_app = api.load(is_embedded=False, is_ray_client=cluster.is_ray_client(address))
         island = _island(name, storage, start)

@@ -10,7 +10,7 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli import folders
-from paxos_ray.cli.commands.run_family import family_of
+from paxos_ray.cli.commands.run_output import family_of
 from paxos_ray.cli.commands.values import parse_argument
 from paxos_ray.cli.exit_codes import CommandError, Exit
 

@@ -12,7 +12,7 @@ import typer
 import paxos_ray
 from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands.launch_options import Create, LaunchOptions
-from paxos_ray.cli.commands.targets import IslandTarget
+from paxos_ray.cli.commands.targets import ClusterTarget, IslandTarget
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import (
     TIMEOUT_S,
@@ -26,9 +26,8 @@ from paxos_ray.cli.options import (
     storage_directory,
 )
 from paxos_ray.cli.output import advice
-from paxos_ray.cli.output.render import print_json, print_line, print_prose, say
+from paxos_ray.cli.output.render import can_ask, confirm, print_json, print_line, print_prose, say
 from paxos_ray.cli.output.status_table import show_status, status_json
-from paxos_ray.cli.prompts import can_ask, confirm
 from paxos_ray.cli.signals import wait_interruptibly
 from paxos_ray.wire.addresses import is_gateway
 
@@ -96,9 +95,7 @@ def run(
         code=Exit.USAGE,
     )
     is_embedded = not cluster.is_available(address)
-    if is_embedded:
-        cluster.warn_if_expected(address)
-    with cluster.embedded() if is_embedded else cluster.running(address) as ray_cluster:
+    with cluster.running_or_new(address) as ray_cluster:
         with warnings.catch_warnings(record=True) as warned:
             for category in (
                 paxos_ray.FewCitizens,
@@ -140,27 +137,23 @@ def _status_after_launch(island: paxos_ray.Island) -> IslandStatus:
 
 
 def scale(
-    name: IslandName,
+    target: ClusterTarget,
     citizens: Annotated[int, _population("CITIZENS", "The new number of citizens.")],
-    address: ClusterAddress = None,
     timeout: Timeout = 120.0,
-    as_json: Json = False,
 ) -> None:
     """Scale an island to a given number of citizens.
 
     Waits until the island reaches that size. Also turns off `autoscale`.
     """
-    folders.require_cluster(address, "scale", name)
-    with cluster.running(address):
-        island = secret.attach(name)
-        with advice.if_unfinished(lambda: advice.scaling(island, citizens, address)):
+    with target.on_ray("scale") as island:
+        with advice.if_unfinished(lambda: advice.scaling(island, citizens, target.address)):
             island.scale(citizens, timeout_s=timeout)
         scaled = island.status()
-    _show(scaled, as_json)
+    _show(scaled, target.as_json)
 
 
 def autoscale(
-    name: IslandName,
+    target: ClusterTarget,
     minimum: Annotated[int, _population("MINIMUM", "The minimum number of citizens.")],
     maximum: Annotated[int, _population("MAXIMUM", "The maximum number of citizens.")],
     reads_per_citizen: Annotated[
@@ -172,28 +165,21 @@ def autoscale(
             help="The target number of session and eventual reads per second for each citizen.",
         ),
     ],
-    address: ClusterAddress = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: Json = False,
 ) -> None:
     """Scale an island automatically based on its read rate.
 
     Use `scale` to turn autoscaling off.
     """
-    folders.require_cluster(address, "autoscale", name)
-    with cluster.running(address):
-        island = secret.attach(name)
+    with target.on_ray("autoscale") as island:
         rules = paxos_ray.Autoscale(minimum, maximum, reads_per_citizen)
-        island.autoscale(rules, timeout_s=timeout)
+        island.autoscale(rules, timeout_s=target.timeout)
         current = island.status()
-    _show(current, as_json)
+    _show(current, target.as_json)
 
 
 def renew(
-    name: IslandName,
-    address: ClusterAddress = None,
+    target: ClusterTarget,
     timeout: Timeout = 600.0,
-    as_json: Json = False,
     keep_level: Annotated[
         bool,
         typer.Option(
@@ -217,18 +203,16 @@ def renew(
     """
     if stop and keep_level:
         raise CommandError("--stop cannot be combined with --keep-level", Exit.USAGE)
-    folders.require_cluster(address, "renew", name)
-    with cluster.running(address):
-        island = secret.attach(name)
-        with advice.if_renewal_unfinished(island, address, keep_level):
+    with target.on_ray("renew") as island:
+        with advice.if_renewal_unfinished(island, target.address, keep_level):
             if not stop:  # show progress even in a CI log
                 island.renew(timeout_s=timeout, progress=True, keep_level=keep_level)
             elif island.stop_renewal(timeout_s=timeout):
-                say(f"The renewal of the island {name} is stopped.")
+                say(f"The renewal of the island {target.name} is stopped.")
             else:
-                say(f"The island {name} is not replacing citizens.")
+                say(f"The island {target.name} is not replacing citizens.")
         renewed = island.status()
-    _show(renewed, as_json)
+    _show(renewed, target.as_json)
 
 
 def raise_level(target: IslandTarget) -> None:

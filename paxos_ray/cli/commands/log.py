@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from paxos_ray import Position
-from paxos_ray.cli import cluster, folders, secret
+from paxos_ray.cli import folders
+from paxos_ray.cli.commands.targets import IslandTarget
 from paxos_ray.cli.exact import encode, is_json
-from paxos_ray.cli.options import Address, IslandName, json_lines, number, time_limit
+from paxos_ray.cli.options import json_lines, number, time_limit
 from paxos_ray.cli.output.render import government_json, print_row, results, say, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 
@@ -22,7 +23,7 @@ _MAX_VALUE_CHARS = 200  # longer values are truncated on a terminal
 
 
 def log(
-    name: IslandName,
+    target: IslandTarget,
     since: Annotated[
         str | None,
         typer.Option(
@@ -36,7 +37,6 @@ def log(
     timeout: Annotated[
         float | None, time_limit("Give up if no entry is committed for this long.")
     ] = None,
-    address: Address = None,
     as_json: Annotated[bool, json_lines("per entry")] = False,
 ) -> None:
     """Print an island's log entries as they are committed.
@@ -46,9 +46,8 @@ def log(
     """
     begin = None if since is None else _position(since)
     short = results().isatty()
-    with until_pipe_closes(), cluster.running(address):
-        island = secret.attach(name)
-        if folders.lacks_program(name):
+    with until_pipe_closes(), target.attached() as island:
+        if folders.lacks_program(target.name):
             say("No program is running the island. Only entries from now on are printed.")
         if begin == EARLIEST:
             begin = _earliest(island)

@@ -1,16 +1,14 @@
 """`paxos-ray messages`: manages dead messages to durable actors and objects."""
 
-from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from paxos_ray.cli import cluster, secret
-from paxos_ray.cli.commands.actor_lookup import find_actors, key_json, within
 from paxos_ray.cli.commands.actor_output import message_json, message_text
 from paxos_ray.cli.commands.interventions import check_message_found, revive_messages
-from paxos_ray.cli.commands.targets import IslandTarget
-from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, JsonLines, Timeout
+from paxos_ray.cli.commands.targets import IslandTarget, find_actors, key_json
+from paxos_ray.cli.options import JsonLines
 from paxos_ray.cli.output.render import print_row, say, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 from paxos_ray.machines.values.reprs import last_exception
@@ -32,26 +30,22 @@ DeadId = Annotated[
 ]
 
 
-def _messages(name: str, group: str | None, timeout: float) -> Messages:
-    return secret.attach(name).messages if group is None else find_actors(name, group, timeout)
+def _messages(target: IslandTarget, group: str | None) -> Messages:
+    if group is None:
+        return secret.attach(target.name).messages
+    return find_actors(target.name, group, target.timeout)
 
 
-def dead(
-    name: IslandName,
-    group: OfGroup = None,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
-    as_json: JsonLines = False,
-) -> None:
+def dead(target: IslandTarget, group: OfGroup = None, as_json: JsonLines = False) -> None:
     """List dead messages (messages whose final attempt failed).
 
     Each line shows the ID, the number of attempts, the call and the error. --json also includes the
     traceback.
     """
     last = 0
-    with until_pipe_closes(), cluster.running(address):
-        found = _messages(name, group, timeout)
-        while page := within(timeout, partial(found.dead, after=last)):
+    with until_pipe_closes(), cluster.running(target.address):
+        found = _messages(target, group)
+        while page := target.call(found.dead, after=last):
             for message in page:
                 print_row(*_dead_row(message, group, as_json))
             last = page[-1].id
@@ -71,7 +65,7 @@ def _dead_row(message: DeadMessage, group: str | None, as_json: bool) -> list[ob
 def revive(target: IslandTarget, id: DeadId = None, group: OfGroup = None) -> None:
     """Redeliver one or all dead messages and print the count."""
     with cluster.running(target.address):
-        messages = _messages(target.name, group, target.timeout)
+        messages = _messages(target, group)
         count = target.call(revive_messages, target.name, group, messages, id)
     target.print_result(count, group=group, revived=count)
     check_message_found(id, count, group)
@@ -80,6 +74,6 @@ def revive(target: IslandTarget, id: DeadId = None, group: OfGroup = None) -> No
 def drop(target: IslandTarget, id: DeadId = None, group: OfGroup = None) -> None:
     """Delete one or all dead messages and print the count."""
     with cluster.running(target.address):
-        count = target.call(_messages(target.name, group, target.timeout).drop, id)
+        count = target.call(_messages(target, group).drop, id)
     target.print_result(count, group=group, dropped=count)
     check_message_found(id, count, group)

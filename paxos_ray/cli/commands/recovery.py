@@ -7,18 +7,18 @@ import typer
 import paxos_ray
 from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands.launch_options import LabelSelector, parse_selector
+from paxos_ray.cli.commands.targets import ClusterTarget
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import (
-    ClusterAddress,
-    IslandName,
-    Json,
     Timeout,
     storage_directory,
     yes_flag,
 )
 from paxos_ray.cli.output import advice
 from paxos_ray.cli.output.render import (
+    can_ask,
     cell,
+    confirm,
     err,
     fields_json,
     out,
@@ -27,7 +27,6 @@ from paxos_ray.cli.output.render import (
     say,
     table,
 )
-from paxos_ray.cli.prompts import can_ask, confirm
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -36,7 +35,7 @@ if TYPE_CHECKING:
 
 
 def recover(
-    name: IslandName,
+    target: ClusterTarget,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only show the survivors and the possible loss.")
     ] = False,
@@ -52,9 +51,7 @@ def recover(
         str | None,
         storage_directory("The island's storage directory, if none of its processes are running."),
     ] = None,
-    address: ClusterAddress = None,
     timeout: Timeout = 120.0,
-    as_json: Json = False,
     label_selector: LabelSelector = None,
 ) -> None:
     """Recover an island that has permanently lost its majority.
@@ -66,6 +63,7 @@ def recover(
     majority is alive and responding, because nothing is lost in that case. The island keeps its
     label selector unless you pass a new one; '{}' allows all nodes.
     """
+    name, address = target.name, target.address
     selector = parse_selector(label_selector)
     folders.require_cluster(address, "recover", name)
     with cluster.running(address):
@@ -88,7 +86,7 @@ def recover(
                     timeout_s=timeout,
                 )
             say(f"The island {name} has been recovered.")
-    if as_json:
+    if target.as_json:
         print_json({**_json(prospect), "recovered": not dry_run})
     else:
         _show(prospect, out)

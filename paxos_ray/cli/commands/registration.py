@@ -41,8 +41,7 @@ class Command:
     """A command that may not have been imported yet.
 
     Attributes:
-        function: The function, as `module:name` relative to `paxos_ray.cli`. Its docstring is the
-            help text.
+        function: The function, as `module:name` in this package. Its docstring is the help text.
         summary: The first paragraph of the docstring. If omitted, listing the commands imports the
             function.
         cls: A custom class for parsing the arguments, if needed.
@@ -57,7 +56,7 @@ class Command:
     def load(self, name: str) -> Any:
         """Import the function and build a command with the given name."""
         with exit_on_interrupt():
-            function: Callable[..., None] = resolve_name(f"paxos_ray.cli.{self.function}")
+            function: Callable[..., None] = resolve_name(f"{__package__}.{self.function}")
         first, _, _ = inspect.cleandoc(function.__doc__ or "").partition("\n\n")
         summary = " ".join(first.split())  # passed explicitly, or Typer would truncate it
         app = typer.Typer(
@@ -171,13 +170,16 @@ def expanded(command: Callable[..., None]) -> Callable[..., None]:
     Typer creates one option per function parameter, so commands that share ten options would each
     have to list all ten. Instead, a command takes a *group*: a single parameter annotated with a
     named tuple or a dataclass. Typer sees the group's fields, and the command receives one object.
+
+    To change a field's default or help, a command declares a parameter of the same name. The group
+    then receives that value too, unless it is None.
     """
-    groups: dict[str, Any] = {}
+    own = {parameter.name: parameter for parameter in _parameters_of(command)}
+    groups = {name: each.annotation for name, each in own.items() if _is_group(each.annotation)}
     parameters: list[inspect.Parameter] = []
-    for parameter in _parameters_of(command):
-        if _is_group(parameter.annotation):
-            groups[parameter.name] = parameter.annotation
-            parameters += _parameters_of(parameter.annotation)
+    for name, parameter in own.items():
+        if name in groups:
+            parameters += [field for field in _parameters_of(groups[name]) if field.name not in own]
         else:
             parameters.append(parameter)
     parameters.sort(key=lambda parameter: parameter.name in _LISTED_LAST)
@@ -186,8 +188,8 @@ def expanded(command: Callable[..., None]) -> Callable[..., None]:
     def run(**values: Any) -> None:
         for name, group in groups.items():
             fields = [field.name for field in _parameters_of(group)]
-            values[name] = group(**{field: values.pop(field) for field in fields})
-        command(**values)
+            values[name] = group(**{n: values[n] for n in fields if values[n] is not None})
+        command(**{name: values[name] for name in own})
 
     # Typer reads both of these.
     vars(run)["__signature__"] = inspect.Signature(parameters)

@@ -9,9 +9,9 @@ import typer
 import paxos_ray
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.commands import class_options
-from paxos_ray.cli.commands.actor_lookup import Group, find_actors, key_json
 from paxos_ray.cli.commands.class_options import imported, parse_keywords
 from paxos_ray.cli.commands.run_output import status_json
+from paxos_ray.cli.commands.targets import Group, find_actors, key_json
 from paxos_ray.cli.commands.values import Exact, parse_argument
 from paxos_ray.cli.exit_codes import Exit
 from paxos_ray.cli.options import Address, IslandName, Json, number, time_limit

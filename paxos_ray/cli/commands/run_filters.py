@@ -10,18 +10,18 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli import folders
-from paxos_ray.cli.commands.actor_lookup import (
+from paxos_ray.cli.commands.targets import (
     ActorKey,
+    GroupTarget,
     KeyType,
     OfType,
+    RunTarget,
     key_json,
     parse_key,
 )
-from paxos_ray.cli.commands.targets import GroupTarget, RunTarget
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import yes_flag
-from paxos_ray.cli.output.render import print_row, say
-from paxos_ray.cli.prompts import can_ask, confirm
+from paxos_ray.cli.output.render import can_ask, confirm, print_row, say
 from paxos_ray.cli.ui import texts
 
 if TYPE_CHECKING:

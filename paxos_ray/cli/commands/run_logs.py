@@ -2,23 +2,15 @@
 
 import re
 from contextlib import closing
-from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from paxos_ray.cli import cluster, folders
-from paxos_ray.cli.commands.actor_lookup import (
-    Group,
-    Key,
-    KeyType,
-    OfType,
-    RunId,
-    find_actors,
-    parse_key,
-    within,
+from paxos_ray.cli import folders
+from paxos_ray.cli.commands.targets import (
+    RunTarget,
 )
-from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, JsonLines, Timeout
+from paxos_ray.cli.options import JsonLines
 from paxos_ray.cli.output.render import fields_json, print_row, print_value, say, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 from paxos_ray.machines.values.reprs import escaped
@@ -37,16 +29,10 @@ _STYLES: Final = re.compile(r"\x1b\[[0-9;]*[mAK]")
 
 
 def logs(
-    name: IslandName,
-    group: Group,
-    actor: Key,
-    id: RunId,
+    target: RunTarget,
     with_replays: Annotated[
         bool, typer.Option("--replays", help="Include output that was logged again during replays.")
     ] = False,
-    key_type: OfType = KeyType.TEXT,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
     as_json: JsonLines = False,
 ) -> None:
     """Show what a run's method and steps printed and logged.
@@ -55,24 +41,22 @@ def logs(
     is reported on standard error (with --json, as `missing` instead of `text`), and the exit code
     is still 0. Output from Ray tasks and child runs is not included.
     """
-    key = parse_key(actor, key_type)
     folders.refuse(
-        address,
+        target.address,
         "runs on an embedded island print and log in its program, so check that program's output "
         "and log. Use `paxos-ray runs show` to see step errors",
     )
-    with until_pipe_closes(), cluster.running(address):
+    with until_pipe_closes(), target.run() as run:
         from paxos_ray.island.run_logs import log_sources, read_logs  # imports Ray
 
-        run = find_actors(name, group, timeout, key).run(key, id)
-        found = within(timeout, partial(log_sources, run))
+        found = target.call(log_sources, run)
         if found.continuations:
             say("The run has continued as new. These logs start at its latest continuation.")
         if not found.is_complete:
             say("A host from an earlier release worked on the run. Its records are not included.")
         heading = ""
         has_gaps = False
-        with closing(read_logs(found, with_replays, timeout)) as parts:
+        with closing(read_logs(found, with_replays, target.timeout)) as parts:
             for part in parts:
                 has_gaps |= part.missing is not None
                 last_heading = heading

@@ -1,4 +1,4 @@
-"""Formats workflow runs as text and JSON.
+"""Formats workflow runs, with their parents and children, as text and JSON.
 
 The summary of a run's steps by name serves both `runs show` and the live page.
 """
@@ -7,10 +7,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
 from operator import itemgetter
+from sys import maxsize
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import paxos_ray
-from paxos_ray.cli.commands.actor_lookup import key_json
+from paxos_ray.cli.commands.targets import key_json
 from paxos_ray.cli.commands.values import value_json
 from paxos_ray.cli.output.render import fields_json
 from paxos_ray.cli.ui import texts
@@ -18,7 +19,8 @@ from paxos_ray.machines.actors.schema.step_phases import describe_phase
 from paxos_ray.machines.values.reprs import last_exception
 
 if TYPE_CHECKING:
-    from paxos_ray import RunEvent, RunHistory, RunStatus, RunStep, StepAttempt
+    from paxos_ray import Run, RunEvent, RunHistory, RunStatus, RunStep, StepAttempt
+    from paxos_ray.island.viewer import Family, Relative
 
 _MAX_PROBLEMS = 20
 _MAX_UNDER_WAY = 10
@@ -35,6 +37,8 @@ _EVENT_NAMES = {
 }
 
 WAITING_PHASES = "waiting for resources", "waiting for a node", "waiting for the former attempt"
+
+_SHOWN_CHILDREN = 10
 
 
 class StepTotals(NamedTuple):
@@ -337,3 +341,37 @@ def _fields(part: object) -> dict[str, Any]:
         name: value.isoformat() if isinstance(value, datetime) else value
         for name, value in fields_json(part).items()
     }
+
+
+def family_of(run: Run[Any], is_whole: bool) -> Family:
+    """Return a run's family, with only the first few children unless `is_whole`."""
+    return run._family(maxsize if is_whole else _SHOWN_CHILDREN)  # noqa: SLF001 - same package
+
+
+def family_lines(family: Family) -> Iterator[str]:
+    """Yield lines for the parent, remarks, children and number of omitted children."""
+    if family.parent is not None:
+        yield f"parent: {_relative_text(family.parent)}"
+    yield from family.remarks
+    for child in family.children:
+        yield f"child: {_relative_text(child)}"
+    if (others := family.total - len(family.children)) > 0:
+        why = "see --all" if family.cursor else "not started yet"
+        yield f"more children: {others:,} ({why})"
+
+
+def family_json(family: Family) -> dict[str, Any]:
+    """Return the `parent` and `children` JSON fields."""
+    parent = None if family.parent is None else _relative_json(family.parent)
+    return {"parent": parent, "children": list(map(_relative_json, family.children))}
+
+
+def _relative_text(relative: Relative) -> str:
+    group, run = relative
+    return f"run {run.id!r} of {group}[{run.key!r}].{run.method}, {run.state}"
+
+
+def _relative_json(relative: Relative) -> dict[str, Any]:
+    group, run = relative
+    names = {"group": group, **key_json(run.key), "id": run.id}
+    return {**names, "method": run.method, "state": run.state}

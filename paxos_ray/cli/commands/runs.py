@@ -2,19 +2,12 @@
 
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from paxos_ray.cli import cluster, folders
-from paxos_ray.cli.commands.actor_lookup import (
-    Group,
-    Key,
-    KeyType,
-    OfType,
-    RunId,
-    find_actors,
-)
+from paxos_ray.cli import folders
 from paxos_ray.cli.commands.interventions import (
     MAY_MOVE,
     may_move,
@@ -23,22 +16,34 @@ from paxos_ray.cli.commands.interventions import (
     send_signal,
     state_text,
 )
-from paxos_ray.cli.commands.run_family import family_json, family_lines, family_of
 from paxos_ray.cli.commands.run_filters import (
     Action,
     Filters,
+    OneId,
+    OneKey,
     RunSelection,
     State,
     change_all,
 )
 from paxos_ray.cli.commands.run_output import (
+    family_json,
+    family_lines,
+    family_of,
     history_json,
     history_lines,
     remark,
     status_json,
     status_row,
 )
-from paxos_ray.cli.commands.targets import ActorTarget, RunTarget
+from paxos_ray.cli.commands.targets import (
+    ActorTarget,
+    GroupTarget,
+    KeyType,
+    OfType,
+    RunTarget,
+    find_actors,
+    parse_key,
+)
 from paxos_ray.cli.commands.values import (
     Arguments,
     Exact,
@@ -53,10 +58,7 @@ from paxos_ray.cli.commands.values import (
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import (
     TIMEOUT_S,
-    Address,
-    IslandName,
     JsonLines,
-    Timeout,
     number,
     time_limit,
 )
@@ -68,24 +70,26 @@ from paxos_ray.cli.output.render import (
     to_json,
 )
 from paxos_ray.cli.signals import until_pipe_closes
+from paxos_ray.cli.ui import texts
+from paxos_ray.machines.values.reprs import last_exception
 
 if TYPE_CHECKING:
     from paxos_ray import HostStatus
     from paxos_ray.island.bulk import Bulk, Listed
 
-_ANSWER_TIMEOUT_S = 30.0
+Value = Annotated[
+    str | None, typer.Argument(metavar="VALUE", help="The value; a string without --exact.")
+]
+
 _NOT_CANCELLED = "Calls and messages waiting for busy actors are not runs yet and will proceed."
 
 
 def ls(
-    name: IslandName,
-    group: Group,
+    target: GroupTarget,
     filters: Filters,
     key_type: OfType = KeyType.TEXT,
     after: Annotated[int | None, number("--after", "Start after the run with this number.")] = None,
     count: Annotated[int | None, number("--count", "Print at most this many runs.")] = None,
-    address: Address = None,
-    timeout: Timeout = TIMEOUT_S,
     as_json: JsonLines = False,
 ) -> None:
     """List a group's runs that match all filters, newest first.
@@ -97,9 +101,9 @@ def ls(
     from paxos_ray.island.bulk import list_runs  # slow to import
 
     wanted = filters.checked(key_type)
-    with until_pipe_closes(), cluster.running(address):
-        actors = find_actors(name, group, timeout, filters.actor(key_type))
-        for run in list_runs(actors, wanted, after or sys.maxsize, count or sys.maxsize, timeout):
+    with until_pipe_closes(), target.actors(filters.actor(key_type)) as actors:
+        runs = list_runs(actors, wanted, after or sys.maxsize, count or sys.maxsize, target.timeout)
+        for run in runs:
             print_row(*([to_json(status_json(run))] if as_json else status_row(run)))
 
 
@@ -176,13 +180,8 @@ def show(
 
 
 def follow(
-    name: IslandName,
-    group: Group,
-    actor: Key,
-    id: RunId,
+    target: RunTarget,
     after: Annotated[int, number("--after", "Start after this offset.", least=0)] = 0,
-    key_type: OfType = KeyType.TEXT,
-    address: Address = None,
     timeout: Annotated[float | None, time_limit("Give up after this long without output.")] = None,
     as_json: JsonLines = False,
 ) -> None:
@@ -193,18 +192,11 @@ def follow(
     step resumes from a checkpoint). If an endless run has dropped its oldest output, the gap before
     a line is also reported on standard error, and by `dropped`.
     """
-    limit_s = timeout or _ANSWER_TIMEOUT_S
-    target = RunTarget(
-        name=name,
-        group=group,
-        actor=actor,
-        id=id,
-        key_type=key_type,
-        address=address,
-        timeout=limit_s,
-    )
     with until_pipe_closes(), target.run() as run:
-        if folders.lacks_program(name) and not run.status(timeout_s=limit_s).has_ended:
+        if (
+            folders.lacks_program(target.name)
+            and not run.status(timeout_s=target.timeout).has_ended
+        ):
             say("No program is running the island. The run will resume when one starts.")
         for each in run.follow(after, timeout_s=timeout):
             if as_json:
@@ -217,18 +209,16 @@ def follow(
                 if each.keep is not None:
                     say(f"The step {each.step} resumed after {each.keep:,} of its outputs.")
                 print_row(each.offset, value_text(each.value))
-        if (status := run.status(timeout_s=limit_s)).state != "completed":
+        if (status := run.status(timeout_s=target.timeout)).state != "completed":
             how = "was cancelled" if status.state == "cancelled" else "has failed"
-            message = f"the run {id!r} {how}: {remark(status)}".removesuffix(": ")
+            message = f"the run {target.id!r} {how}: {remark(status)}".removesuffix(": ")
             raise CommandError(message, Exit.REFUSED)
 
 
 def signal(
     target: RunTarget,
     signal: Annotated[str, typer.Argument(metavar="SIGNAL", help="The name of the signal.")],
-    value: Annotated[
-        str | None, typer.Argument(metavar="VALUE", help="The value; a string without --exact.")
-    ] = None,
+    value: Value = None,
     exact: Exact = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
@@ -245,9 +235,7 @@ def signal(
 def ask(
     target: RunTarget,
     request: Annotated[str, typer.Argument(metavar="REQUEST", help="The name of the request.")],
-    value: Annotated[
-        str | None, typer.Argument(metavar="VALUE", help="The value; a string without --exact.")
-    ] = None,
+    value: Value = None,
     exact: Exact = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
@@ -422,3 +410,41 @@ def _host_of(target: RunTarget) -> HostStatus | None:
     actors = find_actors(target.name, target.group, target.timeout)
     found = actors.inspect(target.key)
     return next((host for host in actors.status().hosts if found and host.id == found.host), None)
+
+
+def move(
+    target: GroupTarget,
+    actor: OneKey = None,
+    id: OneId = None,
+    version: Annotated[
+        int | None, number("--version", "Move all runs of this version instead.")
+    ] = None,
+    key_type: OfType = KeyType.TEXT,
+    timeout: Annotated[float | None, time_limit("By default, waits for all runs.")] = None,
+) -> None:
+    """Move a run, or all runs of a version, to the current code.
+
+    Each run first finishes its running steps. A run that is incompatible with the current code is
+    left unchanged and listed with its key, ID, method and the reason.
+    """
+    if (id is None) == (version is None) or (id is None) != (actor is None):
+        raise typer.BadParameter("pass either a KEY and an ID, or --version.")
+    key = parse_key(actor or "", key_type) if version is None else ""
+    with replace(target, timeout=TIMEOUT_S).actors() as actors:
+        folders.require_program(target.name, "moving runs")
+        result = actors.move_runs(version or actors.run(key, id or ""), timeout_s=timeout)
+    if target.as_json:
+        target.print_json(moved=result.moved, left=list(map(status_json, result.left)))
+    else:
+        for run in result.left:
+            print_row(texts.key_text(run.key), run.id, run.method, last_exception(run.misfit or ""))
+        say(f"Moved {texts.count(result.moved, 'run')}, and left {len(result.left):,}.")
+    if result.left:
+        raise typer.Exit(Exit.WRONG)
+
+
+def pin(target: RunTarget) -> None:
+    """Pin a run to the code it last ran with. If the run is paused, it resumes."""
+    with target.run() as run:
+        version = target.call(run.pin)
+    target.report(f"The run is pinned to version {version}.", version=version)

@@ -11,7 +11,9 @@ from paxos_ray.cli import cluster, folders, options
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import ClusterAddress, IslandName, Json, Yes, storage_directory
 from paxos_ray.cli.output.render import (
+    can_ask,
     cell,
+    confirm,
     err,
     fields_json,
     out,
@@ -20,7 +22,6 @@ from paxos_ray.cli.output.render import (
     say,
     table,
 )
-from paxos_ray.cli.prompts import can_ask, confirm
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -92,10 +93,7 @@ def erase(
 def _cluster_to_search(address: str | None) -> AbstractContextManager[cluster.Place]:
     """Use the running cluster, or start one on this machine if there is none."""
     folders.refuse(address, "pass the directory with --storage, not --address", code=Exit.USAGE)
-    if cluster.is_available(address):
-        return cluster.running(address)
-    cluster.warn_if_expected(address)
-    return cluster.embedded()
+    return cluster.running_or_new(address)
 
 
 def _confirm_erase(storage: str, island: StoredIsland) -> None:

@@ -24,10 +24,7 @@ def ui(
             "shown side by side. By default, all islands of the cluster.",
         ),
     ] = None,
-    port: Annotated[
-        int,
-        typer.Option("--port", min=0, max=65535, metavar="PORT", help="Defaults to any free port."),
-    ] = 0,
+    port: Annotated[int, options.port("Defaults to any free port.")] = 0,
     address: Address = None,
     allow_actions: Annotated[
         bool,

@@ -1,4 +1,4 @@
-"""Prints command output: JSON for programs, tables and sentences for people.
+"""Prints command output: JSON for programs, and tables, sentences and prompts for people.
 
 Keys, names, values and errors may contain line breaks and terminal escape sequences. The functions
 in this module escape them, so commands must print only through this module.
@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, TextIO
 
 import rich.progress
+import typer
 from rich.console import Console, ConsoleDimensions
 from rich.progress import (
     BarColumn,
@@ -251,3 +252,18 @@ def show_event(event: IslandEvent) -> None:
     """Print an event's local time and text on one line."""
     when = datetime.fromtimestamp(event.time).astimezone().strftime("%Y-%m-%d %H:%M:%S.%f")[:-3]
     print_prose(f"{when}  {event.text}", STYLES.get(event.severity, ""))
+
+
+def can_ask() -> bool:
+    """Return whether the user can be prompted: both stdin and stderr are terminals."""
+    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
+
+
+def confirm(question: str) -> None:
+    """Prompt for confirmation. Raises `CommandError` unless the answer is `y` or `yes`."""
+    typer.echo(f"{escaped(question)} [y/N] ", nl=False, err=True)
+    answer = sys.stdin.readline()
+    if not answer.endswith("\n"):  # Ctrl-D does not end the line
+        typer.echo(err=True)
+    if answer.strip().lower() not in ("y", "yes"):
+        raise CommandError("nothing was changed", Exit.REFUSED)

@@ -6,7 +6,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray import redact_url
-from paxos_ray.cli.commands.actor_lookup import key_json
+from paxos_ray.cli.commands.targets import key_json
 from paxos_ray.cli.output.advice import quoted_command
 from paxos_ray.cli.output.render import (
     STYLES,

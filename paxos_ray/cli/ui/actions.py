@@ -1,25 +1,35 @@
 """The live page's actions. Each has a confirmation dialog, a command and an effect.
 
 An action's fields are its target and its dialog's inputs. Inputs are strings, as in an HTML form:
-an unchecked box is empty.
+an unchecked box is empty. `action_endpoints` prepares, performs and records the actions.
 """
 
+import logging
 import os
 import re
 import shlex
+import threading
+import uuid
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, override
+
+import typer
 
 import paxos_ray
 from paxos_ray.cli import cluster, folders, gateways, secret
 from paxos_ray.cli.commands import interventions
-from paxos_ray.cli.commands.actor_lookup import KeyType, type_of
+from paxos_ray.cli.commands.targets import KeyType, type_of, within
+from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import TIMEOUT_S
 from paxos_ray.cli.ui import texts
+from paxos_ray.cli.ui.server import Endpoints, Post
 from paxos_ray.cli.ui.sheets import parse_key
+from paxos_ray.island.page_events import record_page_action
 
 if TYPE_CHECKING:
     from paxos_ray import Island, Run, RunStep
@@ -27,6 +37,8 @@ if TYPE_CHECKING:
 _MAX_LISTED_STEPS = 500
 _NEW_KEYS = {"": None, "--new-keys": True, "--same-keys": False}
 _AWAITED_SIGNAL = re.compile(r"the signal '([^'\\]+)'")
+
+_UNCERTAIN = "The action may still take effect."
 
 
 @dataclass(frozen=True)
@@ -383,3 +395,81 @@ def _quote(word: str) -> str:
         chr(byte) if bytes([byte]).isalnum() else f"\\x{byte:02x}" for byte in os.fsencode(word)
     )
     return f"$'{''.join(escaped)}'"
+
+
+def action_endpoints(find_island: Callable[[str], Island], allow_actions: bool) -> Endpoints:
+    """Return the endpoints. Only `act` changes anything, and it exists only if `allow_actions`."""
+
+    def dialog(**parameters: str) -> dict[str, Any]:
+        action = parse_action(**parameters)
+        content = within(TIMEOUT_S, partial(action.dialog, find_island(action.island)))
+        return {**asdict(content), "target": texts.plain(action.target), "can_act": allow_actions}
+
+    def act(**parameters: str) -> dict[str, Any]:
+        action = parse_action(**parameters)
+        _validate(action)
+        try:
+            return within(TIMEOUT_S, partial(_perform, action, find_island(action.island)))
+        except (CommandError, paxos_ray.PaxosError) as error:
+            if _is_uncertain(error):
+                raise TimeoutError(f"{str(error).removesuffix('.')}. {_UNCERTAIN}") from error
+            raise ValueError(str(error)) from error
+
+    endpoints: Endpoints = {"dialog": dialog, "preview": Post(_preview)}
+    return {**endpoints, "act": Post(act)} if allow_actions else endpoints
+
+
+def _preview(**parameters: str) -> dict[str, Any]:
+    """Preview an action. Uses POST to keep signal values out of URLs."""
+    action = parse_action(**parameters)
+    return {"note": _validate(action), "command": command_of(action)}
+
+
+def _validate(action: Action) -> str:
+    try:
+        return action.preview()
+    except typer.BadParameter as error:
+        raise ValueError(error.message) from None
+
+
+def _perform(action: Action, island: Island) -> dict[str, Any]:
+    """Perform and record an action, even if it finishes after the request times out."""
+    text = f"The live page was used to {action.describe(island)}."
+    record = partial(record_page_action, island, action.object)
+    try:
+        with _logged_warnings() as warnings:
+            outcome = action.perform(island)
+    except paxos_ray.PaxosError as error:
+        if _is_uncertain(error):
+            record(f"{text} The island did not confirm it.", uuid.uuid4().hex)
+        raise
+    if outcome.has_effect and not record(text, action.request_id or uuid.uuid4().hex):
+        warnings.append("The action succeeded, but its event could not be recorded.")
+    if folders.lacks_program(action.island):
+        warnings.append("No program is running the island. Work resumes when one starts.")
+    return {"message": texts.plain(outcome.message), "warnings": list(map(texts.plain, warnings))}
+
+
+def _is_uncertain(error: Exception) -> bool:
+    if isinstance(error, CommandError):
+        return error.code is Exit.TIMEOUT
+    return isinstance(error, paxos_ray.TimedOut | paxos_ray.NoQuorum)
+
+
+@contextmanager
+def _logged_warnings() -> Iterator[list[str]]:
+    """Collect this thread's warnings, which a command's user would see in the terminal."""
+    warnings: list[str] = []
+    thread = threading.get_ident()
+
+    def collect(record: logging.LogRecord) -> bool:
+        if threading.get_ident() == thread and record.levelno >= logging.WARNING:
+            warnings.append(record.getMessage())
+        return True
+
+    log = logging.getLogger("paxos_ray")
+    log.addFilter(collect)  # a handler would disable Python's default output to stderr
+    try:
+        yield warnings
+    finally:
+        log.removeFilter(collect)

@@ -5,12 +5,12 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from paxos_ray.cli.commands.targets import type_of
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.objects import Request
 from paxos_ray.cli.ui.runs import runs_table
 from paxos_ray.cli.ui.sheets import (
     PAGE_ROWS,
-    TYPE_NAMES,
     Cell,
     Offer,
     Sheet,
@@ -277,7 +277,7 @@ def _keys(request: Request) -> Table:
     return Table(
         "Actors",
         ["Key", "Key type"],
-        [[actor_link(group, key), TYPE_NAMES[type(key)]] for key in keys],
+        [[actor_link(group, key), type_of(key).value] for key in keys],
         "No keys with this prefix." if search else "No actors yet.",
         search="Search by key prefix",
         cursor="from",

@@ -15,8 +15,7 @@ from paxos_ray.cli import secret
 from paxos_ray.cli.commands.run_output import duration
 from paxos_ray.cli.output.status_table import release_notes, state_size
 from paxos_ray.cli.ui import actors, objects, runs, texts
-from paxos_ray.cli.ui.action_endpoints import action_endpoints
-from paxos_ray.cli.ui.actions import command_of, parse_action
+from paxos_ray.cli.ui.actions import action_endpoints, command_of, parse_action
 from paxos_ray.cli.ui.incidents import (
     RECENT_S,
     Safety,

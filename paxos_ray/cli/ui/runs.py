@@ -17,11 +17,11 @@ from paxos_ray.cli.commands.run_output import (
     totals_row,
     version_text,
 )
+from paxos_ray.cli.commands.targets import ActorKey
 from paxos_ray.cli.ui import texts, timeline
 from paxos_ray.cli.ui.objects import Request
 from paxos_ray.cli.ui.sheets import (
     PAGE_ROWS,
-    ActorKey,
     Cell,
     Choice,
     Field,

@@ -7,8 +7,8 @@ A single script renders the sheets for all object kinds.
 
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
-from uuid import UUID
 
+from paxos_ray.cli.commands.targets import KEY_CLASSES, ActorKey, KeyType, type_of
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.texts import key_text
 from paxos_ray.machines.values.reprs import last_exception
@@ -25,11 +25,6 @@ Cell = str | dict[str, Any]
 Long code is collapsed to its first part or its `summary`, unless it is marked as `whole`. A `text`
 with a `tone` is a badge, and `{"offer": …}` is a button.
 """
-
-type ActorKey = str | int | UUID
-
-_KEY_TYPES = {"text": str, "integer": int, "uuid": UUID}
-TYPE_NAMES = {kind: name for name, kind in _KEY_TYPES.items()}
 
 
 class Choice(NamedTuple):
@@ -148,13 +143,13 @@ def run_link(group: str, key: ActorKey, id: str) -> Cell:
 
 def key_parameter(key: ActorKey) -> str:
     """Encode a key with its type, such as `integer:7`."""
-    return f"{TYPE_NAMES[type(key)]}:{key}"
+    return f"{type_of(key)}:{key}"
 
 
 def parse_key(parameter: str) -> ActorKey:
     """Decode a key encoded by `key_parameter`. Raises `ValueError`."""
     name, _, text = parameter.partition(":")
-    if name not in _KEY_TYPES:
+    if name not in KEY_CLASSES:
         raise ValueError("an actor key must begin with text:, integer: or uuid:")
-    key: ActorKey = _KEY_TYPES[name](text)
+    key: ActorKey = KEY_CLASSES[KeyType(name)](text)
     return key

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from paxos_ray import IslandEvent, IslandShutDown, TimedOut
+from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.commands import events
 
 DIED = IslandEvent(1e9, "died", "warning", "It died: [red]\x1b[2J\nbadly.", citizen="a")
@@ -24,8 +25,8 @@ def island(monkeypatch: pytest.MonkeyPatch) -> None:
         return result
 
     fake = SimpleNamespace(name="shop", events=answer)
-    monkeypatch.setattr(events.cluster, "running", nullcontext)
-    monkeypatch.setattr(events.secret, "attach", lambda _: fake)
+    monkeypatch.setattr(cluster, "running", nullcontext)
+    monkeypatch.setattr(secret, "attach", lambda _: fake)
     monkeypatch.setattr(events, "POLL_INTERVAL_S", 0)
 
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.cli.commands import run_family
+from paxos_ray.cli.commands import run_output
 from paxos_ray.cli.ui import runs
 from tests.cli.ui.endpoints import Page
 from tests.durable.families import Node
@@ -22,7 +22,7 @@ def root(shop: Any) -> Any:
 def test_commands_name_and_cancel_a_family(
     shop: Any, root: Any, program: Any, monkeypatch: Any
 ) -> None:
-    monkeypatch.setattr(run_family, "_SHOWN_CHILDREN", 1)
+    monkeypatch.setattr(run_output, "_SHOWN_CHILDREN", 1)
     first = root.children()[0]
     names = "shop", "parents", "a", "r"
     assert program("runs", "show", *names).out.splitlines()[-2:] == [

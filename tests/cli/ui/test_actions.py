@@ -13,7 +13,7 @@ from paxos_ray import step
 from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands import ui
 from paxos_ray.cli.exit_codes import Exit
-from paxos_ray.cli.ui import action_endpoints
+from paxos_ray.cli.ui import actions as ui_actions
 from paxos_ray.cli.ui.actions import command_line
 from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.server import PageServer
@@ -291,7 +291,7 @@ def test_a_timeout_is_reported_and_recorded_as_uncertain(embedded, act, monkeypa
 
 def test_an_unrecorded_action_warns(embedded, act, monkeypatch):
     start(embedded, "approve", "waiting")
-    monkeypatch.setattr(action_endpoints, "record_page_action", lambda *_: False)
+    monkeypatch.setattr(ui_actions, "record_page_action", lambda *_: False)
     assert "could not be recorded" in json.dumps(act("cancel"))
 
 
