@@ -1,10 +1,8 @@
 """The calls that an island's owner serves on its socket, versioned by `PROTOCOL`.
 
-How a gateway's protocol differs from a worker's, versioned by `lines.gateway_protocol.VERSION`.
-
-A gateway serves `ATTACH`, `CALL` and `GROUP_STAGE`, as a worker does. Since its island may have
-several citizens, the `host` of a `Request` can also name a citizen.
-`wire.calls` says which calls it forwards.
+A gateway's protocol is versioned by `lines.gateway_protocol.VERSION`. It serves `ATTACH`, `CALL`
+and `GROUP_STAGE`, as a worker does. Since its island may have several citizens, the `host` of a
+`Request` can also name a citizen. `wire.calls` says which calls it forwards.
 """
 
 from enum import Enum

@@ -27,6 +27,7 @@ from paxos_ray.embedding.command_calls import (
     Stage,
     Welcome,
 )
+from paxos_ray.embedding.group_starts import Use
 from paxos_ray.embedding.ownership import Ownership
 from paxos_ray.embedding.remote_sessions import RemoteSessions, RemoteWatch
 from paxos_ray.embedding.server import EmbeddedServer
@@ -318,8 +319,7 @@ class _Connection(PacedLine):
 
     def _start_hosts(self, group: str) -> None:
         if (hosts := self._commands.hosts) is not None:
-            note_use = hosts.note_client_use if self._is_client else hosts.start
-            note_use(group)
+            hosts.record_use(group, Use.CLIENT if self._is_client else Use.INDIRECT)
 
     def _adopt(self, *sessions: Position) -> None:
         self.sessions |= self._commands.server.remote_sessions.intersection(sessions)

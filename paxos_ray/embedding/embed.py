@@ -11,7 +11,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
-from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.client.live_iterator import LONG_S, seconds_of
 from paxos_ray.client.progress import display
 from paxos_ray.client.steps import DefaultLimit
@@ -36,11 +35,11 @@ from paxos_ray.storage.backups.encryption import (
     new_naming_key,
     parse_recipients,
 )
-from paxos_ray.storage.locations import source_of
+from paxos_ray.storage.locations import as_folder_error, source_of
 from paxos_ray.storage.paths import PathName, is_same
 from paxos_ray.system.files import raise_file_limit
 from paxos_ray.system.fork_safety import module_lock
-from paxos_ray.wire.errors import InvalidArgument, NameTaken, StorageError, TimersPending
+from paxos_ray.wire.errors import InvalidArgument, NameTaken, TimersPending
 from paxos_ray.wire.settings import SESSION_LEAST_MS, SESSION_MS, Limits, Settings
 from paxos_ray.wire.signing import Credentials, credentials_of
 
@@ -329,35 +328,20 @@ def _start(
     create: bool,
     omitted: Omitted,
 ) -> RunningIsland:
-    """Start the island, leaving no new lock files behind if its folder is rejected."""
+    """Check the folder and start the island, showing the progress if that is slow."""
     directory = Path(str(settings.storage))
     folder.check_before_locking(directory)
     if not create and restore is None:
-        with folder.as_folder_error(directory):
+        with as_folder_error(directory):
             if not directory.exists():  # locking would create it
                 raise folder.not_stored(settings.island, directory)
-    new_locks = folder.missing_locks(directory)
     with shown_if_slow(f"start of island {settings.island!r}", progress) as report:
         start = (
             partial(opening.start_citizen, omitted=omitted, create=create)
             if restore is None
             else partial(restore.start_citizen, report)
         )
-
-        def start_citizen(
-            settings: Settings, credentials: Credentials, end: opening.End
-        ) -> Citizen:
-            try:
-                return start(settings, credentials, end)
-            except BaseException:
-                folder.delete_locks(new_locks)
-                raise
-
-        try:
-            return RunningIsland(settings, credentials, deadline, start_citizen, grace_s)
-        except StorageError:
-            folder.delete_unused_owner_file(directory)
-            raise
+        return RunningIsland(settings, credentials, deadline, start, grace_s)
 
 
 def _apply_hold(island: EmbeddedIsland, restore: Restore, hold: bool | None) -> None:

@@ -11,8 +11,7 @@ A copy of a folder is indistinguishable from the original unless the original ha
 import os
 import tempfile
 import warnings
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
 from pathlib import Path
 
 from paxos_ray.island.stored_launch import latest_options
@@ -26,7 +25,8 @@ from paxos_ray.storage.inventory import (
     describe_file,
     plan_restart,
 )
-from paxos_ray.storage.owner import OWNER, without_owner
+from paxos_ray.storage.locations import as_folder_error
+from paxos_ray.storage.owner import OWNER
 from paxos_ray.system.files import sync_to_disk
 from paxos_ray.wire.errors import MissingFiles, NotStored, SharedDisk, StorageError
 
@@ -140,25 +140,6 @@ def mark_stored(directory: Path, sync: bool) -> None:
             sync_to_disk(directory)
 
 
-def missing_locks(directory: Path) -> list[Path]:
-    """Return the lock files that an owner would create, in a safe deletion order."""
-    return [directory / name for name in (LOCK, OWNER) if not os.path.exists(directory / name)]
-
-
-def delete_locks(paths: Sequence[Path]) -> None:
-    """Delete the files from `missing_locks` after a failed start, while still locked."""
-    with suppress(OSError):
-        for path in paths:
-            path.unlink(missing_ok=True)
-
-
-def delete_unused_owner_file(directory: Path) -> None:
-    """Delete the owner file after failing to acquire the directory from Ray citizens."""
-    with suppress(OSError), without_owner(directory):
-        if not (directory / OWNER).stat().st_size:
-            (directory / OWNER).unlink()
-
-
 def check_filesystem(directory: str, sync: bool) -> None:
     """Warn the caller of `embed` if the files may be lost or locking may not work.
 
@@ -193,14 +174,3 @@ def check_filesystem(directory: str, sync: bool) -> None:
             )
         text = f"{IN_CONTAINER}: {directory} ({kind}). Use a disk or a volume"
         warnings.warn(text, NotStored, stacklevel=3)
-
-
-@contextmanager
-def as_folder_error(directory: Path) -> Iterator[None]:
-    """Convert operating system errors in the block to `StorageError`."""
-    try:
-        yield
-    except OSError as error:
-        if error.errno is None:  # raised by this package
-            raise
-        raise StorageError(directory, f"it cannot be used: {error.strerror}") from None

@@ -5,17 +5,15 @@ group therefore stays dormant until the program passes its class or something ne
 the cases. A group that is needed still waits while its required environment variables are missing.
 """
 
-import sys
 import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from enum import Enum, auto
-from traceback import walk_stack
 from typing import Final
 
 from paxos_ray.durable.code.program_hosts import describe_missing
-from paxos_ray.embedding.unfit_processes import is_reloader
+from paxos_ray.embedding.unfit_processes import is_importing, is_reloader
 from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.system import real_time
@@ -143,7 +141,10 @@ class GroupStarts:
         return group not in self.started and not self._wants_all
 
     def may_pass_class(self, group: str) -> bool:
-        """Return whether a group's class is being passed for the first time, or may be soon."""
+        """Return whether a group's class is being passed for the first time, or may be soon.
+
+        The group does not have to exist.
+        """
         with self._lock:
             if group in self.started:
                 return False
@@ -221,11 +222,4 @@ class GroupStarts:
         quiet_s = self._clock() - self._passed_at
         if quiet_s < QUIET_S or is_reloader():
             return False
-        return quiet_s >= MAX_IMPORT_S or not (self._deploying or _is_importing())
-
-
-def _is_importing() -> bool:
-    """Return whether the main thread is importing a module."""
-    innermost = sys._current_frames().get(threading.main_thread().ident or 0)  # noqa: SLF001
-    frames = walk_stack(innermost) if innermost else ()
-    return any(frame.f_code.co_name == "_find_and_load" for frame, _ in frames)
+        return quiet_s >= MAX_IMPORT_S or not (self._deploying or is_importing())

@@ -4,7 +4,7 @@ Hosts on Ray read their views every second. Here their supervisor can see whethe
 changed at all, so it makes that one check for all of them, and idle hosts stay asleep."""
 
 import threading
-from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple, override
 
@@ -68,10 +68,10 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
         self._groups_token: object = None  # the `change_token` before `_groups` was read
         self._refreshed_token: object = None
         self._refresh_at = 0.0
-        self._starts = GroupStarts()
+        self.starts = GroupStarts()
         self._required: dict[str, _Required] = {}  # keyed by dormant group
         self._edit_checks = EditChecks(
-            new_client, lambda group: group in self._starts.started, lambda: server.running
+            new_client, lambda group: group in self.starts.started, lambda: server.running
         )
         self._passed: dict[str, ProgramCode] = {}  # keyed by group
         self._offered: dict[str, ProgramCode] = {}  # keyed by group
@@ -83,26 +83,18 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
         lazy_hosts[self] = self._note_use
         server.lifetime.callback(lazy_hosts.pop, self, None)
 
-    def start(self, group: str) -> None:
-        """Note that a command needs a group. See `Use.INDIRECT`."""
-        self._record_use(group, Use.INDIRECT)
-
-    def note_client_use(self, group: str) -> None:
-        """Note that a client in another process needs a group. See `Use.CLIENT`."""
-        self._record_use(group, Use.CLIENT)
-
-    def may_pass_class(self, group: str) -> bool:
-        """Return whether a group's class is being passed for the first time, or may be soon.
-
-        The group does not have to exist.
-        """
-        return self._starts.may_pass_class(group)
+    def record_use(self, group: str, use: Use) -> None:
+        """Note that a caller needs a group."""
+        if group not in self.starts.started:
+            is_new = self.starts.note_use(group, use)
+            if is_new:
+                self.supervise()
 
     def stage_of(self, group: str) -> Stage:
         """Return what a caller of this group can expect. The group does not have to exist."""
-        if self.may_pass_class(group):
+        if self.starts.may_pass_class(group):
             return Stage.EXPECTED
-        if not self._starts.awaits_program(group):
+        if not self.starts.awaits_program(group):
             return Stage.READY
         if self._groups_token is None:  # nothing has needed the list of groups yet
             self.supervise()
@@ -110,18 +102,10 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
         summary = self._groups.get(group)
         return Stage.READY if summary is None or summary.get("held") else Stage.DORMANT
 
-    def alarms(self, groups: Collection[str]) -> dict[str, str]:
-        """Return these groups' process-local alarms, by name."""
-        return self._starts.alarms(groups)
-
     def start_all(self) -> None:
         """Start the hosts of all groups."""
-        self._starts.want_all()
+        self.starts.want_all()
         self.supervise()
-
-    def is_dormant(self, group: str) -> bool:
-        """Return whether a group has no hosts only because it was neither passed nor used."""
-        return self._starts.is_dormant(group)
 
     @property
     def are_resting(self) -> bool:
@@ -132,7 +116,7 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
     @contextmanager
     def deploying(self, group: str) -> Iterator[None]:
         try:
-            with self._starts.deploying(group):
+            with self.starts.deploying(group):
                 yield
         finally:
             self._offered.pop(group, None)
@@ -147,13 +131,13 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
         if (code := self._offered.get(group)) is not None:  # unless another thread was faster
             self._passed[group] = code
             self._edit_checks.request(group, version, code)
-            if self.is_dormant(group) and may_become_reloader():
-                self._starts.postpone(group, lambda: False)  # its child would repeat the steps
+            if self.starts.is_dormant(group) and may_become_reloader():
+                self.starts.postpone(group, lambda: False)  # its child would repeat the steps
                 return False
-            if self.is_dormant(group) and code.undefined_names():
-                self._starts.postpone(group, lambda: not code.undefined_names())
+            if self.starts.is_dormant(group) and code.undefined_names():
+                self.starts.postpone(group, lambda: not code.undefined_names())
                 return False
-        self._starts.note_written(group, version)
+        self.starts.note_written(group, version)
         self.supervise()
         return True
 
@@ -180,15 +164,9 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
         ]
 
     def _note_use(self, group: str) -> None:
-        if group not in self._starts.started:
+        if group not in self.starts.started:
             is_by_actor = current_context.get() is not None or is_in_step()
-            self._record_use(group, Use.INDIRECT if is_by_actor else Use.PROGRAM)
-
-    def _record_use(self, group: str, use: Use) -> None:
-        if group not in self._starts.started:
-            is_new = self._starts.note_use(group, use)
-            if is_new:
-                self.supervise()
+            self.record_use(group, Use.INDIRECT if is_by_actor else Use.PROGRAM)
 
     @override
     async def _read_groups(self, client: Client) -> dict[str, Summary]:
@@ -202,7 +180,7 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
             self._groups_token = token
         groups = self._groups
         required = {}
-        for name in groups.keys() - self._starts.started:
+        for name in groups.keys() - self.starts.started:
             known = self._required.get(name)
             if known is None or known.version != groups[name]["version"]:
                 query = query_of(name, Store.deployment, ["environment", "required_variables"])
@@ -228,17 +206,17 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
     def _wanted_hosts(self, groups: Mapping[str, Summary]) -> dict[str, str]:
         for id in self._loads.keys() - self._tasks.keys():
             del self._loads[id]
-        self._starts.forget_unknown(groups)
+        self.starts.forget_unknown(groups)
         for name, required in self._required.items():
             if not groups[name].get("held"):
-                self._starts.start_if_used(name, self.variables.missing(name, required.names))
-            if name in self._starts.started:
+                self.starts.start_if_used(name, self.variables.missing(name, required.names))
+            if name in self.starts.started:
                 self.variables.require_by_default(name, required.names)
         return {
             host.id: name
             for name, group in groups.items()
             for host in hosts_in(group)
-            if self._starts.allows(name, host.version)
+            if self.starts.allows(name, host.version)
         }
 
     @override

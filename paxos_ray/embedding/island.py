@@ -1,18 +1,15 @@
 """The handle of an embedded island."""
 
-import threading
-from concurrent.futures import Future
 from functools import partial
 from typing import Any, override
 
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.runtime.observability.spans import flush_spans
-from paxos_ray.embedding.program import finish_running_work
+from paxos_ray.embedding.program import finish_running_work, in_daemon_thread
 from paxos_ray.embedding.running import RunningIsland
 from paxos_ray.embedding.single_node import SingleNodeIsland
 from paxos_ray.island.island import Island, embedded_islands
-from paxos_ray.local.server import outcome_of, settle
 from paxos_ray.machines.classes.running_method import in_replicated_method, refuse_nested_call
 from paxos_ray.machines.values.checks import Duration, flag
 from paxos_ray.storage.paths import PathName
@@ -111,12 +108,8 @@ class EmbeddedIsland(SingleNodeIsland):
         if not is_wanted:
             archiver.give_up()
             return
-        done: Future[object] = Future()
-        threading.Thread(
-            target=lambda: settle(done, *outcome_of(archiver.finish)), name="archive", daemon=True
-        ).start()
         try:
-            error = done.exception(limit_s)
+            error = in_daemon_thread(archiver.finish).exception(limit_s)
         except TimeoutError:
             why = f"the archive was not written within {limit_s:g} s"
             raise TimedOut(f"island {self.name!r}: {why}. {_ARCHIVE_ADVICE}") from None

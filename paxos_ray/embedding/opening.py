@@ -2,8 +2,8 @@
 
 import time
 import uuid
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -24,6 +24,7 @@ from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.storage.directory import mark_restore
 from paxos_ray.storage.file import CitizenFile
 from paxos_ray.storage.inventory import RestartPlan
+from paxos_ray.storage.locations import as_folder_error
 from paxos_ray.wire.errors import UnknownIsland
 from paxos_ray.wire.reports import Identity, InitialState
 from paxos_ray.wire.settings import Settings, TargetSize
@@ -50,7 +51,7 @@ def start_citizen(
     False.
     """
     directory = Path(str(settings.storage))
-    with folder.as_folder_error(directory):
+    with as_folder_error(directory):
         plan = folder.plan_alone(settings.island, directory, folder.own_files(directory))
         if plan is not None:
             began_s = time.thread_time()
@@ -76,9 +77,16 @@ def _save_replayed_rows(citizen: Citizen) -> None:
     """
     persistence = citizen.persistence
     assert persistence is not None
-    try:
+    with closed_on_error(citizen):
         if citizen.state.applied_log.replica.is_in_file and persistence.disk.is_due:
             persistence.save()
+
+
+@contextmanager
+def closed_on_error(citizen: Citizen) -> Iterator[None]:
+    """Close a starting citizen if the block raises."""
+    try:
+        yield
     except BaseException:
         citizen.close()
         raise
@@ -91,7 +99,7 @@ def start_for_visit(settings: Settings, credentials: Credentials, end: End) -> C
     `UnknownIsland` in addition to the errors from `start_citizen`.
     """
     name, directory = settings.island, Path(str(settings.storage))
-    with folder.as_folder_error(directory):
+    with as_folder_error(directory):
         plan = folder.plan_alone(name, directory, folder.own_files(directory))
     if plan is None or (options := latest_options(plan)) is None:
         raise UnknownIsland(f"no island {name!r} is stored in {directory.parent}")
@@ -150,13 +158,10 @@ def stored(citizen: Citizen) -> Citizen:
     settings = citizen.state.settings
     assert settings.storage is not None
     assert citizen.persistence is not None
-    try:
+    with closed_on_error(citizen):
         citizen.persistence.disk.flush()
         folder.mark_stored(Path(settings.storage), settings.storage_sync)
         mark_restore(settings.storage, unfinished=False)
-    except BaseException:
-        citizen.close()
-        raise
     return citizen
 
 

@@ -10,10 +10,10 @@ from typing import Any
 from paxos_ray.client.event_loop import set_outcome
 from paxos_ray.client.interfaces import ConnectionLost
 from paxos_ray.embedding import volume_socket
-from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.embedding.owner_socket import Address, open_line
 from paxos_ray.embedding.ownership import current_owner
 from paxos_ray.lines.line import Line
+from paxos_ray.storage.owner import Owner
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.signing import Credentials
 

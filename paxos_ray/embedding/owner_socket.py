@@ -16,10 +16,10 @@ from contextlib import suppress
 from hashlib import blake2b
 from typing import NamedTuple
 
-from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.lines import local
 from paxos_ray.lines.handshake import KEY_BYTES
 from paxos_ray.lines.line import Line
+from paxos_ray.storage.owner import Owner
 from paxos_ray.system.files import peer_user
 
 _FOLDER_PREFIX = "paxos-ray-owner-"

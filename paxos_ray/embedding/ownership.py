@@ -12,8 +12,8 @@ import fcntl
 import os
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -21,13 +21,20 @@ from urllib.parse import unquote
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.embedding import owner_socket
 from paxos_ray.embedding.command_calls import MAKE_WAY
-from paxos_ray.embedding.owner_record import Owner, read_owner, this_process, write_owner
 from paxos_ray.embedding.unfit_processes import imports_main_again
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.directory import LOCK, is_at
-from paxos_ray.storage.locations import make_directory
-from paxos_ray.storage.owner import LEAVING_TIMEOUT_S, OWNER
-from paxos_ray.system.files import lock_from
+from paxos_ray.storage.locations import as_folder_error, make_directory
+from paxos_ray.storage.owner import (
+    LEAVING_TIMEOUT_S,
+    OWNER,
+    Owner,
+    read_owner,
+    this_process,
+    without_owner,
+    write_owner,
+)
+from paxos_ray.system.files import lock_from, opened
 from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import StorageError
 
@@ -59,25 +66,39 @@ class Ownership:
         self._pid = os.getpid()
         self._files: list[int] = []
         self._writing = threading.RLock()  # a signal handler may write, too
+        locks = directory / LOCK, directory / OWNER  # in a safe order for deleting them
+        self._new_locks = [path for path in locks if not os.path.exists(path)]
         try:
-            if deadline is None:
-                self._lock_as_visitor()
-            else:
-                self._lock_as_program(deadline)
-            before = self.predecessor = read_owner(self._files[0])
-            self.owner = this_process()._replace(
-                is_visitor=deadline is None,
-                is_ending=before.is_ending,
-                sessions=before.sessions,
-            )
-            # A copied file may have lost its mode, and some filesystems do not support modes.
-            with suppress(OSError):
-                os.fchmod(self._files[0], 0o600)
-            write_owner(self._files[0], self.owner)
+            with as_folder_error(directory, "written"):
+                if deadline is None:
+                    self._lock_as_visitor()
+                else:
+                    self._lock_as_program(deadline)
+                before = self.predecessor = read_owner(self._files[0])
+                self.owner = this_process()._replace(
+                    is_visitor=deadline is None,
+                    is_ending=before.is_ending,
+                    sessions=before.sessions,
+                )
+                # A copied file may have lost its mode, and some filesystems do not support modes.
+                with suppress(OSError):
+                    os.fchmod(self._files[0], 0o600)
+                write_owner(self._files[0], self.owner)
         except BaseException as error:
             self.release()
-            if isinstance(error, OSError) and not isinstance(error, StorageError):
-                raise StorageError(directory, f"it cannot be written: {error.strerror}") from None
+            if isinstance(error, StorageError) and not isinstance(error, Busy):
+                _delete_unused_owner_file(directory)
+            raise
+
+    @contextmanager
+    def starting(self) -> Iterator[None]:
+        """If the block fails, delete the lock files that this owner created, while still locked."""
+        try:
+            yield
+        except BaseException:
+            with suppress(OSError):
+                for path in self._new_locks:
+                    path.unlink(missing_ok=True)
             raise
 
     def note(self, **fields: Any) -> None:
@@ -174,9 +195,9 @@ def current_owner(directory: Path) -> tuple[Owner, owner_socket.Address | None]:
     Raises `OSError`.
     """
     try:
-        with (directory / OWNER).open("rb") as file:
-            owner = read_owner(file.fileno())
-            return owner, owner_socket.address_of(owner, file.fileno()) if owner.token else None
+        with opened(directory / OWNER) as file:
+            owner = read_owner(file)
+            return owner, owner_socket.address_of(owner, file) if owner.token else None
     except FileNotFoundError:
         return Owner(), None
 
@@ -186,15 +207,19 @@ def is_wanted(directory: Path) -> bool:
 
     In rare cases, another command making the same check causes a false positive.
     """
-    with suppress(OSError):
-        file = os.open(directory, os.O_RDONLY)
+    with suppress(OSError), opened(directory) as file:
         try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            _lock_whole(file)
         except BlockingIOError:
             return True
-        finally:
-            os.close(file)
     return False
+
+
+def _delete_unused_owner_file(directory: Path) -> None:
+    """Delete the owner file after failing to acquire the directory from Ray citizens."""
+    with suppress(OSError), without_owner(directory):
+        if not (directory / OWNER).stat().st_size:
+            (directory / OWNER).unlink()
 
 
 def _renew_claim(directory: Path, claim: int | None) -> int:

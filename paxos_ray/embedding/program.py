@@ -8,11 +8,11 @@ import signal
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from paxos_ray.client import program_end, program_waits
 from paxos_ray.client.event_loop import shared_loop
@@ -26,23 +26,26 @@ from paxos_ray.storage.database import keep_inherited, keep_open_at_exit
 from paxos_ray.system import is_interactive, real_time
 from paxos_ray.system.fork_safety import ForkStep, on_fork
 
+if TYPE_CHECKING:
+    from paxos_ray.citizen.archiver import Archiver
+
 EXIT_TIMEOUT_S = 2.0
 """How long islands may delay exit, not counting grace periods and the failure log."""
 
 SCRUB_TIMEOUT_S = 20.0
 """How much longer a pending scrub may delay the exit."""
 
+ARCHIVE_TIMEOUT_S = 20.0
+"""How long archives may delay their program's exit."""
+
+_TIMED_OUT = "the upload did not finish within {:g} s of the program's exit"
+_LOOP_STOP_S = 1.0
 _SENTRY_TIMEOUT_S = 2.0
 _WAIT_INTERVAL_S = 0.1
 
 _latest_notice = object()
 _hold = Deadline(0)
 _parents_islands: list[RunningIsland] = []  # so that their finalizers do not run in a forked child
-
-ARCHIVE_TIMEOUT_S = 20.0
-"""How long archives may delay their program's exit."""
-
-_LOOP_STOP_S = 1.0
 
 
 def stop_with_program(island: RunningIsland) -> None:
@@ -83,13 +86,20 @@ def _started_islands() -> list[RunningIsland]:
     return [island for island in live_islands.copy() if island.has_started]
 
 
-def _archived_islands() -> list[RunningIsland]:
-    return [island for island in _started_islands() if island.server.citizen.archiver is not None]
+def _archivers() -> dict[RunningIsland, Archiver]:
+    archivers = {island: island.server.citizen.archiver for island in _started_islands()}
+    return {island: archiver for island, archiver in archivers.items() if archiver is not None}
 
 
 def _on_worker_exit() -> None:
+    """Archive the writes so far, in a process that exits without stopping its islands."""
     _note_ending()
-    flush_archives(_archived_islands())
+    deadline = Deadline(ARCHIVE_TIMEOUT_S)
+    for archiver in _archivers().values():
+        try:
+            in_daemon_thread(archiver.finish_or_warn).result(deadline.left_s())
+        except TimeoutError:
+            archiver.warn_incomplete(_TIMED_OUT.format(ARCHIVE_TIMEOUT_S))
 
 
 def _has_grace_period() -> bool:
@@ -159,7 +169,7 @@ def _executor_threads() -> set[threading.Thread]:
 
 def _on_main_thread_exit() -> None:
     """Start shutdown while executors accept work, before exit handlers close clients."""
-    if _archived_islands():
+    if _archivers():
         keep_stores_usable()
     with suppress(KeyboardInterrupt):
         signals.await_delayed_signal()
@@ -194,7 +204,7 @@ def _stop_from_handler() -> None:
             has_stopped.set()
 
     threading.Thread(target=stop, name="paxos_ray stop", daemon=True).start()
-    archive_s = ARCHIVE_TIMEOUT_S if _archived_islands() else 0.0
+    archive_s = ARCHIVE_TIMEOUT_S if _archivers() else 0.0
     scrub_s = SCRUB_TIMEOUT_S if _unscrubbed_islands() else 0.0
     deadline = Deadline(EXIT_TIMEOUT_S + shutdown.FLUSH_TIMEOUT_S + archive_s + scrub_s)
     while not (has_stopped.is_set() or deadline.expired):
@@ -220,7 +230,7 @@ def _stop_all() -> None:
         for island in islands:
             island.stop(deadline.left_s())
         scrub_deadline = Deadline(SCRUB_TIMEOUT_S)
-        await_archives(_archived_islands())
+        _await_archives()
         for island in _unscrubbed_islands():
             island.thread.join(scrub_deadline.left_s())
     if live_islands:  # their threads may be in the middle of a write
@@ -243,13 +253,16 @@ class _LateExecutor(ThreadPoolExecutor):
     """Accepts work after Python has shut down all thread pools. asyncio requires this base."""
 
     def submit[T](self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
-        future: Future[T] = Future()
+        return in_daemon_thread(lambda: function(*args, **kwargs))
 
-        def run() -> None:
-            settle(future, *outcome_of(lambda: function(*args, **kwargs)))
 
-        threading.Thread(target=run, name="paxos_ray store", daemon=True).start()
-        return future
+def in_daemon_thread[T](work: Callable[[], T]) -> Future[T]:
+    """Start work on a store, which may hang, in a thread that cannot delay the exit."""
+    future: Future[T] = Future()
+    threading.Thread(
+        target=lambda: settle(future, *outcome_of(work)), name="paxos_ray store", daemon=True
+    ).start()
+    return future
 
 
 def keep_stores_usable() -> None:
@@ -279,35 +292,20 @@ def stores_running() -> Iterator[None]:
         yield
 
 
-def flush_archives(islands: Sequence[RunningIsland]) -> None:
-    """Archive the writes so far, in a process that exits without stopping its islands."""
+def _await_archives() -> None:
+    """Wait until the stopping islands have completed their archives, or warn."""
+    archivers = _archivers()
     deadline = Deadline(ARCHIVE_TIMEOUT_S)
-    for island in islands:
-        if (archiver := island.server.citizen.archiver) is not None:
-            try:
-                _LateExecutor().submit(archiver.finish_or_warn).result(deadline.left_s())
-            except TimeoutError:
-                archiver.warn_incomplete(_timed_out())
-
-
-def await_archives(islands: Sequence[RunningIsland]) -> None:
-    """Wait until these stopping islands have completed their archives, or warn."""
-    deadline = Deadline(ARCHIVE_TIMEOUT_S)
-    why = _timed_out()
+    why = _TIMED_OUT.format(ARCHIVE_TIMEOUT_S)
     try:
-        for island in islands:
+        for island in archivers:
             island.thread.join(deadline.left_s())
     except KeyboardInterrupt:
         why = "the upload was interrupted"
-    for island in islands:
-        archiver = island.server.citizen.archiver
-        if archiver is not None and not island.thread.join(0):
+    for island, archiver in archivers.items():
+        if not island.thread.join(0):
             archiver.give_up()
             archiver.warn_incomplete(why)
-
-
-def _timed_out() -> str:
-    return f"the upload did not finish within {ARCHIVE_TIMEOUT_S:g} s of the program's exit"
 
 
 program_end.hooks.append(_stop_all)

@@ -1,10 +1,9 @@
 """Lets other processes' sessions and watches survive a change of an island's owner.
 
-Records which sessions belong to other processes, so that they survive a change of owner.
-
-A new owner ends all other sessions, since those belonged to its predecessor. A command has a few
-seconds to reconnect. A client's session stays until it expires, as on Ray: ending it early would
-take the locks of a client that is merely slow, and leave the outcome of its calls unknown.
+A new owner ends all sessions but those recorded here, since they belonged to its predecessor. A
+command has a few seconds to reconnect. A client's session stays until it expires, as on Ray: ending
+it early would take the locks of a client that is merely slow, and leave the outcome of its calls
+unknown.
 """
 
 import json
@@ -140,13 +139,11 @@ class _Poll(NamedTuple):
 
 
 class RemoteWatch:
-    """Carries another process's watches across an orderly restart.
+    """Serves one connection's long polls for events in the event loop, across an orderly restart.
 
     Events are kept only in memory, and the next owner starts from the final checkpoint. A watcher
     that has not reached that position would get `EventsGone` even if it had missed nothing. A
     stopping owner therefore keeps serving each watcher until it reaches the end of the log.
-
-    Serves the long polls for events on one connection, in the event loop.
     """
 
     def __init__(self, server: EmbeddedServer) -> None:

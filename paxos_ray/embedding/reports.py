@@ -1,12 +1,12 @@
 """An embedded island's status, events and samples, in the coordinator's format.
 
 A thread performs the coordinator's periodic work. It waits a second after the island starts before
-importing its code, so it does not delay the program's first result.
+its first round, so it does not delay the program's first result.
 """
 
 import os
 import threading
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from concurrent.futures import Future, wait
 from dataclasses import replace
 from functools import partial
@@ -15,9 +15,9 @@ from typing import Any, NamedTuple, Protocol
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import Hosts
-from paxos_ray.embedding.call_meter import CallMeter
 from paxos_ray.embedding.citizen_thread import CitizenThread
-from paxos_ray.embedding.maintenance import Maintenance
+from paxos_ray.embedding.group_starts import GroupStarts
+from paxos_ray.embedding.maintenance import CallMeter, Maintenance
 from paxos_ray.embedding.opening import NODE
 from paxos_ray.local.server import settle
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
@@ -43,15 +43,11 @@ _MAX_VALUES_AT_STOP = 10_000  # sweeping more would delay program exit
 class LazyHosts(Hosts, Protocol):
     """The part of `EmbeddedHosts` that reports need."""
 
+    starts: GroupStarts
+
     @property
     def are_resting(self) -> bool:
         """Whether no host is running a turn or a step."""
-
-    def is_dormant(self, group: str) -> bool:
-        """Return whether a group has no hosts only because the program has not used it."""
-
-    def alarms(self, groups: Collection[str]) -> dict[str, str]:
-        """Return these groups' process-local alarms, by name."""
 
 
 class _Ping(NamedTuple):
@@ -210,7 +206,7 @@ class Reporter:
         return [
             f"group {name!r} has no hosts yet: they start when the program uses it"
             for name, group in report.groups.items()
-            if not group.get("held") and (hosts is None or hosts.is_dormant(name))
+            if not group.get("held") and (hosts is None or hosts.starts.is_dormant(name))
             if start_alarm_name(name) not in report.program_alarms
         ]
 
@@ -241,7 +237,7 @@ class Reporter:
                     silent[id] = now - ping.sent_at
             elif ping.activity.exception() is None:
                 activity[id] = ping.activity.result()
-        alarms = self._hosts.alarms(report.groups)
+        alarms = self._hosts.starts.alarms(report.groups)
         return replace(report, host_activity=activity, silent_hosts=silent, program_alarms=alarms)
 
     def _ping(self, hosts: LazyHosts, id: str) -> _Ping:

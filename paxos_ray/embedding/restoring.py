@@ -19,7 +19,7 @@ from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.citizen.snapshots.chunks import LocalContent
 from paxos_ray.core.position import Position
 from paxos_ray.embedding import folder, opening
-from paxos_ray.embedding.opening import End, new_citizen, resume, stored
+from paxos_ray.embedding.opening import End, closed_on_error, new_citizen, resume, stored
 from paxos_ray.island.archives.access import check_archive, reaching_store, warn_of_held_takeover
 from paxos_ray.island.backups.large_values import stored_values
 from paxos_ray.island.backups.saved_state import restored_event, saved_state
@@ -34,7 +34,7 @@ from paxos_ray.storage.directory import (
     mark_restore,
 )
 from paxos_ray.storage.inventory import StoredCitizen, citizen_paths, is_unfinished
-from paxos_ray.storage.locations import check_parent, write_bytes
+from paxos_ray.storage.locations import as_folder_error, check_parent, write_bytes
 from paxos_ray.storage.paths import is_same, is_url
 from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument, MissingFiles, StorageError
@@ -85,7 +85,7 @@ class Restore:
         Raises `StorageError` or `NotAdmitted`.
         """
         directory = Path(str(settings.storage))
-        with folder.as_folder_error(directory):
+        with as_folder_error(directory):
             files = folder.own_files(directory)
             if not is_unfinished(files):
                 plan = folder.plan_alone(settings.island, directory, files)
@@ -105,12 +105,9 @@ class Restore:
         if settings.archive is not None and not self._continues_archive(settings):
             # A repeated restore would reject a new archive as another island's, so this comes
             # last. If it is interrupted, the next start continues from the files.
-            try:
+            with closed_on_error(citizen):
                 report("archiving the state")
                 citizen.complete_archive()
-            except BaseException:
-                citizen.close()
-                raise
         return citizen
 
     def _continues_archive(self, settings: Settings) -> bool:
@@ -164,7 +161,7 @@ class Restore:
             write_bytes(f"{settings.storage}/{RESTORED}", record.encode())
             initial = saved.initial._replace(snapshot=[LocalContent(saved.content)], hold=self.hold)
             citizen = new_citizen(identity, settings, credentials, end, initial)
-        try:
+        with closed_on_error(citizen):
             values = citizen.large_values
             for value in stored_values(
                 settings.island, saved.folder, values.referenced(), self.keys, self.accept_loss
@@ -181,9 +178,6 @@ class Restore:
             citizen.recovery.finish_restore()
             event = restored_event(self.source, self.moment)
             citizen.status.event_copy.exchange(to_rows([event]), START)
-        except BaseException:
-            citizen.close()
-            raise
         return citizen
 
 
@@ -229,20 +223,15 @@ def _marked_unfinished(directory: Path, leftovers: Sequence[StoredCitizen]) -> I
 class AutoRestore:
     """Starts an embedded island from its files or its archive: `embed(auto_restore=True)`.
 
-    Runs `restore` if the folder has no island.
-
-    If the archive has none either, `may_create` decides whether to start an empty one.
+    Runs `restore` if the folder has no island. If the archive has none either, `may_create` decides
+    whether to start an empty one.
     """
 
     restore: Restore
     may_create: bool
 
     def start_citizen(
-        self,
-        report: Callable[[str], None],
-        settings: Settings,
-        credentials: Credentials,
-        end: opening.End,
+        self, report: Callable[[str], None], settings: Settings, credentials: Credentials, end: End
     ) -> Citizen:
         """Start the citizen in a directory that this process owns, and archive its state.
 
@@ -262,14 +251,11 @@ class AutoRestore:
                 settings, credentials, end, self.restore.omitted, self.may_create
             )
         assert citizen.archiver is not None
-        try:
+        with closed_on_error(citizen):
             # No write can be restored until the new span's state is archived.
             report("archiving the state")
             citizen.complete_archive()
             _warn_of_unusable_keys(citizen.state.settings, self.restore.keys)
-        except BaseException:
-            citizen.close()
-            raise
         citizen.archiver.on_takeover = partial(_stop, citizen, self.restore.source)
         if citizen.state.applied_log.replica.is_held:
             log.warning(
@@ -281,7 +267,7 @@ class AutoRestore:
 
     def _needs_restore(self, settings: Settings) -> bool:
         name, directory, url = settings.island, Path(str(settings.storage)), self.restore.source
-        with folder.as_folder_error(directory):
+        with as_folder_error(directory):
             stored = folder.own_files(directory)
             has_island = not is_unfinished(stored) and bool(
                 folder.plan_alone(name, directory, stored)

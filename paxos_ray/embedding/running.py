@@ -18,7 +18,7 @@ from paxos_ray.embedding import signals
 from paxos_ray.embedding.citizen_thread import CitizenThread
 from paxos_ray.embedding.command_server import CommandServer
 from paxos_ray.embedding.hosts import EmbeddedHosts
-from paxos_ray.embedding.opening import start_citizen
+from paxos_ray.embedding.opening import End
 from paxos_ray.embedding.ownership import Ownership, attach_call
 from paxos_ray.embedding.ray_use import LinkWithRay
 from paxos_ray.embedding.server import EmbeddedServer
@@ -54,8 +54,8 @@ class RunningIsland:
         settings: Settings,
         credentials: Credentials,
         deadline: Deadline,
-        start_citizen: Callable[..., Citizen] = start_citizen,
-        grace_s: float = 0.0,
+        start_citizen: Callable[[Settings, Credentials, End], Citizen],
+        grace_s: float,
     ) -> None:
         assert settings.storage is not None
         self.name = settings.island
@@ -205,9 +205,10 @@ class RunningIsland:
 
     # -- starting -----------------------------------------------------------------------------
 
-    def _start(self, end: Callable[[str], None]) -> Citizen:
+    def _start(self, end: End) -> Citizen:
         drop_inherited(self.ownership.directory)
-        return self._start_citizen(end)
+        with self.ownership.starting():
+            return self._start_citizen(end)
 
     def _take_over(self) -> None:
         server = self.server

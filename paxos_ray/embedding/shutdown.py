@@ -22,6 +22,7 @@ from paxos_ray.local.server import outcome_of, settle
 from paxos_ray.retry import Deadline
 from paxos_ray.system import real_time
 from paxos_ray.system.logs import log
+from paxos_ray.wire.events import counted
 
 if TYPE_CHECKING:
     from paxos_ray.durable.calling.pending_calls import PendingCalls
@@ -137,7 +138,7 @@ class Shutdown:
             log.warning(
                 "%s may be missing from the log, because its handlers took more than %g s at "
                 "shutdown. `paxos-ray runs ls` and `paxos-ray messages` show what failed",
-                _count(unlogged, "failure"),
+                counted(unlogged, "failure"),
                 FLUSH_TIMEOUT_S,
             )
         self._flush_left_s = deadline.left_s()
@@ -275,12 +276,12 @@ class Shutdown:
             turns += host_turns
         losses = []
         if steps:
-            count = _count(len(steps), "step")
+            count = counted(len(steps), "step")
             losses.append(f"interrupted {count}, to run again on the next start ({_listed(steps)})")
         if turns:
-            losses.append(f"interrupted {_count(len(turns), 'method')} ({_listed(turns)})")
+            losses.append(f"interrupted {counted(len(turns), 'method')} ({_listed(turns)})")
         if dropped := sum(1 for _ in self._unanswered()):
-            losses.append(f"dropped {_count(dropped, 'unanswered call')} of this program")
+            losses.append(f"dropped {counted(dropped, 'unanswered call')} of this program")
         return losses
 
 
@@ -304,18 +305,12 @@ def _in_loop[T](function: Callable[[], T], default: T) -> T:
         return default
 
 
-def _count(number: int, noun: str) -> str:
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
-
-
 def _listed(names: list[str]) -> str:
     return ", ".join(sorted(names)[:_MAX_LISTED]) + (", ..." if len(names) > _MAX_LISTED else "")
 
 
 def has_open_request(loop: asyncio.AbstractEventLoop) -> bool:
     """Return whether a task in this loop is serving a request. Can be called from any thread.
-
-    Detects whether a web server is still finishing its requests.
 
     A stopping server closes its application's clients only after the last request, so until then, a
     step's failure is genuine. ASGI offers no way to ask, but every request awaits a coroutine that

@@ -1,7 +1,6 @@
 """The base class for an embedded island's worker and client handles."""
 
 import os
-from collections.abc import Mapping, Sequence
 from typing import Any, NoReturn, override
 
 from paxos_ray.client.client import Client
@@ -27,14 +26,7 @@ class SingleNodeIsland(Island):
         )
 
     @override
-    def scale(
-        self,
-        citizens: int,
-        *,
-        leaving: Sequence[str] = (),
-        timeout_s: Duration = 120.0,
-        progress: bool | None = None,
-    ) -> NoReturn:
+    def scale(self, *args: Any, **kwargs: Any) -> NoReturn:
         self._needs_cluster("scale")
 
     @override
@@ -43,35 +35,17 @@ class SingleNodeIsland(Island):
             self._needs_cluster("autoscale")
 
     @override
-    def renew(
-        self, *, timeout_s: Duration = 600.0, progress: bool | None = None, keep_level: bool = False
-    ) -> NoReturn:
+    def renew(self, *args: Any, **kwargs: Any) -> NoReturn:
         self._needs_cluster("renew")
 
     @override
-    def stop_renewal(self, *, timeout_s: Duration = 120.0) -> NoReturn:
+    def stop_renewal(self, *args: Any, **kwargs: Any) -> NoReturn:
         self._needs_cluster("stop_renewal")
 
     @override
-    def recover(
-        self,
-        *,
-        accept_loss: bool = False,
-        abandon_silent: bool = False,
-        label_selector: Mapping[str, str] | None = None,
-        timeout_s: Duration = 120.0,
-        progress: bool | None = None,
-    ) -> NoReturn:
+    def recover(self, *args: Any, **kwargs: Any) -> NoReturn:
         self._needs_cluster("recover")
 
     @override
-    def singleton(
-        self,
-        name: str,
-        cls: type,
-        /,
-        *args: Any,
-        ray_options: Mapping[str, Any] | None = None,
-        **kwargs: Any,
-    ) -> NoReturn:
+    def singleton(self, /, *args: Any, **kwargs: Any) -> NoReturn:
         self._needs_cluster("singleton")

@@ -1,9 +1,8 @@
 """Detects processes that must not run an island: a reloader, and one that gevent has patched.
 
-Detects a development server's parent process, which only restarts its child.
-
-The parent has often imported the application and thereby embedded the island. Only its stack
-distinguishes it from a program that needs its island and also starts processes.
+A reloader is a development server's parent process, which only restarts its child. It has often
+imported the application and thereby embedded the island. Only its stack distinguishes it from a
+program that needs its island and also starts processes.
 """
 
 import os
@@ -11,11 +10,11 @@ import queue
 import re
 import sys
 import threading
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from types import FrameType
 
+from paxos_ray.system.frames import frames_of
 from paxos_ray.wire.errors import InvalidArgument
 
 # The functions that wait in the parent, and never in its child.
@@ -65,17 +64,17 @@ def imports_main_again() -> bool:
     return any(frame.f_globals.get("__name__") == "__mp_main__" for frame in _main_frames())
 
 
-def _main_frames() -> Iterator[FrameType]:
-    frame = sys._current_frames().get(threading.main_thread().ident or 0)  # noqa: SLF001
-    while frame is not None:
-        yield frame
-        frame = frame.f_back
+def is_importing() -> bool:
+    """Return whether the main thread is importing a module."""
+    return any(frame.f_code.co_name == "_find_and_load" for frame in _main_frames())
+
+
+def _main_frames() -> list[FrameType]:
+    return frames_of(threading.main_thread().ident or 0)
 
 
 def reject_gevent(function: str) -> None:
     """Raise `InvalidArgument`, naming the public `function`, if threads or queues are gevent's.
-
-    Rejects a process in which gevent has replaced threads with greenlets.
 
     Workers and clients both run asyncio loops in background threads. As greenlets, those would
     share the application's OS thread, where asyncio allows only one running loop. All application

@@ -11,7 +11,7 @@ from paxos_ray.embedding import folder
 from paxos_ray.embedding.citizen_thread import CitizenThread
 from paxos_ray.embedding.command_server import CommandServer
 from paxos_ray.embedding.opening import start_for_visit
-from paxos_ray.embedding.ownership import Busy, Ownership, is_wanted
+from paxos_ray.embedding.ownership import Ownership, is_wanted
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.embedding.succession import end_owner
 from paxos_ray.machines.level import OLDEST_SERVED
@@ -39,22 +39,12 @@ class Visitor:
     def __init__(self, name: str, directory: Path, credentials: Credentials) -> None:
         folder.check_before_locking(directory)
         _check_user(directory)
-        added_locks = folder.missing_locks(directory)
-        try:
-            self._ownership = Ownership(directory, None)
-        except Busy:
-            raise
-        except StorageError:
-            folder.delete_unused_owner_file(directory)
-            raise
+        self._ownership = Ownership(directory, None)
         settings = Settings(storage=str(directory), island=name)
 
         def start(end: Callable[[str], None]) -> Citizen:
-            try:
+            with self._ownership.starting():
                 citizen = start_for_visit(settings, credentials, end)
-            except Exception:
-                folder.delete_locks(added_locks)
-                raise
             citizen.is_passive = True
             legislator = citizen.state.legislator
             citizen.state.clock.stands_still = lambda: legislator.log_time(0) is not None

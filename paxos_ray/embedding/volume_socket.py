@@ -19,6 +19,7 @@ from pathlib import Path
 
 from paxos_ray import system
 from paxos_ray.storage.owner import OWNER
+from paxos_ray.system.files import opened
 
 NAME = f"{OWNER}.socket"
 
@@ -36,14 +37,14 @@ def requesting(directory: Path, key: bytes) -> Iterator[None]:
     with ExitStack() as stack:
         if is_supported():
             with suppress(OSError):
-                file = stack.enter_context(_opened(directory))
+                file = stack.enter_context(opened(directory))
                 fcntl.fcntl(file, fcntl.F_OFD_SETLK, _lock(fcntl.F_RDLCK, key))
         yield
 
 
 def is_requested(directory: Path, key: bytes) -> bool:
     """Return whether a client is asking the owner with this key for a socket file."""
-    with suppress(OSError), _opened(directory) as file:
+    with suppress(OSError), opened(directory) as file:
         kind, *_ = _FLOCK.unpack(fcntl.fcntl(file, fcntl.F_OFD_GETLK, _lock(fcntl.F_WRLCK, key)))
         return bool(kind != fcntl.F_UNLCK)
     return False
@@ -51,7 +52,7 @@ def is_requested(directory: Path, key: bytes) -> bool:
 
 def listen(directory: Path) -> socket.socket:
     """Create the socket file and listen on it. Raises `OSError`."""
-    with _opened(directory) as file:
+    with opened(directory) as file:
         listener = socket.create_server(
             _path(file), family=socket.AF_UNIX, backlog=socket.SOMAXCONN
         )
@@ -62,7 +63,7 @@ def listen(directory: Path) -> socket.socket:
 @contextmanager
 def short_path(directory: Path) -> Iterator[str]:
     """Yield a path to the socket file that fits into a socket address. Raises `OSError`."""
-    with _opened(directory) as file:
+    with opened(directory) as file:
         yield _path(file)
 
 
@@ -79,12 +80,3 @@ def _path(directory_file: int) -> str:
 def _lock(kind: int, key: bytes) -> bytes:
     offset = int.from_bytes(blake2b(key, digest_size=7).digest())  # offsets are public
     return _FLOCK.pack(kind, os.SEEK_SET, offset, 1, 0)
-
-
-@contextmanager
-def _opened(directory: Path) -> Iterator[int]:
-    file = os.open(directory, os.O_RDONLY)
-    try:
-        yield file
-    finally:
-        os.close(file)

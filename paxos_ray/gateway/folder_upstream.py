@@ -20,7 +20,6 @@ from paxos_ray.embedding.command_calls import (
     Request,
 )
 from paxos_ray.embedding.owner_finder import OwnerFinder, introduce
-from paxos_ray.embedding.owner_record import PROTOCOL
 from paxos_ray.embedding.owner_socket import Address
 from paxos_ray.gateway.upstream import Channel, Upstream
 from paxos_ray.lines.line import Done as LineDone
@@ -33,6 +32,7 @@ from paxos_ray.remote_clients.attached_proxy import (
 )
 from paxos_ray.remote_clients.folder_proxy import no_worker_message, older_worker_message
 from paxos_ray.remote_clients.island_proxy import on_response
+from paxos_ray.storage.owner import PROTOCOL
 from paxos_ray.wire import calls
 from paxos_ray.wire.calls import Receiver, Routes
 from paxos_ray.wire.errors import NotAdmitted, StorageError, WrongSecret

@@ -18,7 +18,6 @@ from paxos_ray.durable.calling.port import ClientPort
 from paxos_ray.durable.calling.run_waiting import wake_run_waits
 from paxos_ray.embedding import owner_socket
 from paxos_ray.embedding.command_calls import CALL, ClientWelcome, Request, Stage
-from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.embedding.ray_use import LinkWithRay, register_connection
 from paxos_ray.lines.line import Line
 from paxos_ray.machines.errors import UnknownObject
@@ -27,6 +26,7 @@ from paxos_ray.machines.user_code.user_modules import worker_scripts
 from paxos_ray.remote_clients.island_proxy import IslandProxy
 from paxos_ray.remote_clients.remote_client import RemoteClient
 from paxos_ray.retry import Deadline, spawn
+from paxos_ray.storage.owner import Owner
 from paxos_ray.system import real_time
 from paxos_ray.system.logs import log
 from paxos_ray.wire import calls

@@ -9,7 +9,6 @@ from typing import override
 from paxos_ray.client.client import Client
 from paxos_ray.embedding.command_calls import ATTACH, GROUP_STAGE, ClientWelcome
 from paxos_ray.embedding.owner_finder import RESPONSE_TIMEOUT_S, OwnerFinder, introduce
-from paxos_ray.embedding.owner_record import PROTOCOL, Owner
 from paxos_ray.embedding.owner_socket import Address
 from paxos_ray.lines.line import Line
 from paxos_ray.remote_clients.attached_proxy import (
@@ -20,6 +19,7 @@ from paxos_ray.remote_clients.attached_proxy import (
 )
 from paxos_ray.remote_clients.stored_folder import StoredFolder
 from paxos_ray.retry import Deadline, spawn
+from paxos_ray.storage.owner import PROTOCOL, Owner
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.version import __version__
 

@@ -27,7 +27,6 @@ from paxos_ray.embedding.command_calls import (
     lane_of,
 )
 from paxos_ray.embedding.owner_finder import introduce
-from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.lines.gateway_line import CONNECT_TIMEOUT_S, GatewayLine, connect_to_gateway
 from paxos_ray.lines.line import Line
 from paxos_ray.lines.tls import Trust
@@ -48,6 +47,7 @@ from paxos_ray.remote_clients.attached_proxy import (
 from paxos_ray.remote_clients.island_proxy import IslandProxy, on_response
 from paxos_ray.remote_clients.remote_client import GatewayClient
 from paxos_ray.retry import Backoff, Deadline, spawn
+from paxos_ray.storage.owner import Owner
 from paxos_ray.system.logs import log
 from paxos_ray.wire import calls
 from paxos_ray.wire.addresses import Endpoint, parse_gateway

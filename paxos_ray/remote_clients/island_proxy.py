@@ -16,11 +16,11 @@ from paxos_ray.client.outages import Outage, outages
 from paxos_ray.durable.calling.port import lazy_hosts
 from paxos_ray.embedding.command_calls import CALL, GROUP_STAGE, Request, Stage
 from paxos_ray.embedding.large_values import CitizenValueStores
-from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.lines.line import Line
 from paxos_ray.local.hosts import HostsWithoutRay
 from paxos_ray.local.server import Done, IslandEndpoint, LocalCall, settle
 from paxos_ray.retry import Deadline, spawn
+from paxos_ray.storage.owner import Owner
 from paxos_ray.system import real_time
 from paxos_ray.wire import calls
 from paxos_ray.wire.signing import Credentials

@@ -12,7 +12,6 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.embedding.command_calls import ADMIT, Welcome
 from paxos_ray.embedding.owner_finder import OwnerFinder, introduce
-from paxos_ray.embedding.owner_record import PROTOCOL, Owner
 from paxos_ray.embedding.ownership import Busy
 from paxos_ray.island.island import Island
 from paxos_ray.island.names import check_name, directory_of
@@ -22,7 +21,7 @@ from paxos_ray.remote_clients.island_proxy import IslandProxy
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.storage.directory import LOCK, STORED
 from paxos_ray.storage.file import SUFFIX
-from paxos_ray.storage.owner import OWNER
+from paxos_ray.storage.owner import OWNER, PROTOCOL, Owner
 from paxos_ray.storage.paths import local_path
 from paxos_ray.wire.errors import (
     IslandShutDown,

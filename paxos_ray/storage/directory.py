@@ -17,7 +17,7 @@ from paxos_ray.retry import Deadline
 from paxos_ray.storage.file import SUFFIX, citizen_id_of, delete_files
 from paxos_ray.storage.inventory import RESTORE_MARK, describe_file
 from paxos_ray.storage.large_values import CITIZEN_GLOB, folders_in
-from paxos_ray.storage.locations import make_directory, write_bytes
+from paxos_ray.storage.locations import as_folder_error, make_directory, write_bytes
 from paxos_ray.storage.owner import owner_problem
 from paxos_ray.system.files import sync_to_disk
 from paxos_ray.wire.errors import StorageError
@@ -65,7 +65,7 @@ def claim_directory(directory: Path, republic: str) -> None:
     """
     own_byte = 2 + int.from_bytes(blake2b(root_of(republic).encode(), digest_size=7).digest())
     deadline = Deadline(_LOCK_TIMEOUT_S)
-    try:
+    with as_folder_error(directory, "written"):
         while True:
             make_directory(directory)
             file = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT, 0o600)
@@ -82,10 +82,6 @@ def claim_directory(directory: Path, republic: str) -> None:
                     "shut it down, or use another directory",
                 )
             time.sleep(_RETRY_DELAY_S)
-    except StorageError:
-        raise
-    except OSError as error:
-        raise StorageError(directory, f"it cannot be written: {error.strerror}") from None
 
 
 def _try_lock_island(file: int, own_byte: int) -> bool:

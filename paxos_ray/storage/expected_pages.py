@@ -27,7 +27,7 @@ from paxos_ray.storage.page_source import PAGE_BYTES
 from paxos_ray.storage.page_sums import RESERVE_OFFSET
 from paxos_ray.storage.wal import FRAME_HEADER_BYTES, frames_in, split_frame
 from paxos_ray.system import PROC
-from paxos_ray.system.files import sync_to_disk
+from paxos_ray.system.files import opened, sync_to_disk
 
 FORMAT: Final = 1
 """The format version of the `-sums` file."""
@@ -137,12 +137,9 @@ class ExpectedPages:
         content = self._sums.tobytes()
         with suppress(OSError):
             is_new = not self.path.exists()
-            descriptor = os.open(self.path, os.O_WRONLY | os.O_CREAT, 0o600)
-            try:
+            with opened(self.path, os.O_WRONLY | os.O_CREAT) as descriptor:
                 size = os.pwrite(descriptor, _header(content) + content, 0)
                 os.ftruncate(descriptor, size)
-            finally:
-                os.close(descriptor)
             if self._sync:
                 sync_to_disk(self.path)
                 if is_new:

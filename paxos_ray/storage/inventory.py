@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Container, Iterable, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
@@ -12,7 +13,7 @@ from paxos_ray.core.retirement import can_elect
 from paxos_ray.released_names import keep_names
 from paxos_ray.storage.disk_space import filesystem_of
 from paxos_ray.storage.file import SUFFIX, USED, CitizenFile, FileSummary, size_on_disk
-from paxos_ray.storage.locations import make_directory
+from paxos_ray.storage.locations import as_folder_error, make_directory
 from paxos_ray.storage.owner import owner_problem
 from paxos_ray.storage.pairing import check_pair, state_path
 from paxos_ray.wire.errors import StorageError
@@ -76,16 +77,13 @@ def inspect_directory(directory: str, create: bool) -> NodeDirectory:
     With `create`, also create the directory and check that it is writable. Raises `StorageError`.
     """
     path = Path(directory)
-    try:
+    with as_folder_error(path, "written" if create else "read"):
         if create:
             make_directory(path)
             probe = path / f".{os.getpid()}"
             probe.write_bytes(b"")
             probe.unlink()
         files = citizen_paths(path) if path.is_dir() else []
-    except OSError as error:
-        needed = "written" if create else "read"
-        raise StorageError(path, f"it cannot be {needed}: {error.strerror or error}") from None
     kind, source = filesystem_of(path)
     if (owner := owner_problem(path)) is not None:  # the owner may be about to open the files
         used = (StoredCitizen(str(f), size_on_disk(f), problem=owner, used=True) for f in files)
@@ -109,16 +107,11 @@ def describe_file(path: Path) -> StoredCitizen:
         reason = "it is missing, and its state file is of no use without it"
         return StoredCitizen(str(path), size, problem=reason)
     try:
-        file = CitizenFile(path)
+        with closing(CitizenFile(path)) as file:
+            owner, head = file.owner(), file.head()
+            check_pair(file)
     except StorageError as error:
         return StoredCitizen(str(path), size, problem=error.why, used=error.why == USED)
-    try:
-        owner, head = file.owner(), file.head()
-        check_pair(file)
-    except StorageError as error:
-        return StoredCitizen(str(path), size, problem=error.why)
-    finally:
-        file.close()
     if _lacks_inherited_state(head):
         reason = "a recovery or a restore ended before the state was stored"
         return StoredCitizen(str(path), size, problem=reason, unfinished=True)

@@ -19,6 +19,7 @@ from paxos_ray.storage.inventory import (
     inspect_directory,
 )
 from paxos_ray.storage.large_values import CITIZEN_GLOB, files_in, folder_of, folders_in, is_intact
+from paxos_ray.storage.locations import as_folder_error
 from paxos_ray.storage.owner import OWNER, without_owner
 from paxos_ray.storage.pairing import check_rows
 from paxos_ray.wire.errors import StorageError
@@ -35,7 +36,7 @@ def browse(storage: str, only: str | None, running: Collection[str]) -> dict[str
     `StorageError`.
     """
     root = Path(storage)
-    try:
+    with as_folder_error(root, "read"):
         folders = sorted(entry.name for entry in root.iterdir()) if root.is_dir() else []
         listings = {
             name: _list_without_opening(root / name)
@@ -44,8 +45,6 @@ def browse(storage: str, only: str | None, running: Collection[str]) -> dict[str
             for name in folders
             if only in (None, name)
         }
-    except OSError as error:
-        raise StorageError(root, f"it cannot be read: {error.strerror or error}") from None
     return {
         name: entry for name, entry in listings.items() if entry.citizens or folders_in(root / name)
     }
@@ -83,16 +82,11 @@ def examine(path: str) -> Findings:
 def fault(path: str) -> str | None:
     """Read a citizen's file and state file, and describe any problem."""
     try:
-        file = CitizenFile(Path(path))
+        with contextlib.closing(CitizenFile(Path(path))) as file:
+            if (problem := file.damage() or _gap(file.read())) is None:
+                check_rows(file)
     except StorageError as error:
         return error.why
-    try:
-        if (problem := file.damage() or _gap(file.read())) is None:
-            check_rows(file)
-    except StorageError as error:
-        return error.why
-    finally:
-        file.close()
     return problem
 
 
@@ -114,20 +108,15 @@ def delete(directory: str) -> None:
     Raises `StorageError` on failure or if a program has embedded the island.
     """
     path = Path(directory)
-    try:
-        with without_owner(path):
-            for file in [file for pattern in _ISLAND_FILES for file in path.glob(pattern)]:
-                file.unlink(missing_ok=True)  # another node may share the disk
-            delete_lock(directory)
-            for folder in folders_in(path):
-                with contextlib.suppress(FileNotFoundError):
-                    shutil.rmtree(folder)
-            delete_ignore_file(path)  # a copied directory may have had no lock file
-            for file in sorted(path.glob(f"{OWNER}*"), reverse=True):  # delete the lock last
-                file.unlink(missing_ok=True)
-        with contextlib.suppress(OSError):
-            path.rmdir()
-    except StorageError:
-        raise
-    except OSError as error:
-        raise StorageError(path, f"it cannot be deleted: {error.strerror or error}") from None
+    with as_folder_error(path, "deleted"), without_owner(path):
+        for file in [file for pattern in _ISLAND_FILES for file in path.glob(pattern)]:
+            file.unlink(missing_ok=True)  # another node may share the disk
+        delete_lock(directory)
+        for folder in folders_in(path):
+            with contextlib.suppress(FileNotFoundError):
+                shutil.rmtree(folder)
+        delete_ignore_file(path)  # a copied directory may have had no lock file
+        for file in sorted(path.glob(f"{OWNER}*"), reverse=True):  # delete the lock last
+            file.unlink(missing_ok=True)
+    with contextlib.suppress(OSError):
+        path.rmdir()

@@ -20,7 +20,7 @@ from urllib.parse import quote
 from paxos_ray.storage.paths import check_lasting, is_url
 from paxos_ray.storage.paths import url_of as url_of
 from paxos_ray.system.files import sync_to_disk
-from paxos_ray.wire.errors import StorageError
+from paxos_ray.wire.errors import PaxosError, StorageError
 from paxos_ray.wire.urls import redact_url
 
 if TYPE_CHECKING:
@@ -123,6 +123,17 @@ def make_directory(path: Path, sync: bool = True) -> None:
         directory.mkdir(exist_ok=True)
         if sync:
             sync_to_disk(directory.parent)
+
+
+@contextmanager
+def as_folder_error(directory: Path, action: str = "used") -> Iterator[None]:
+    """Convert operating system errors in the block to a `StorageError` about `directory`."""
+    try:
+        yield
+    except PaxosError:
+        raise
+    except OSError as error:
+        raise StorageError(directory, f"it cannot be {action}: {error.strerror or error}") from None
 
 
 @contextmanager

@@ -7,7 +7,8 @@ import resource
 import select
 import socket
 import struct
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -110,13 +111,20 @@ def lock_private_folder(path: Path, is_shared: bool) -> int:
     return file
 
 
-def sync_to_disk(path: Path) -> None:
-    """Flush a file's contents or a directory's entries with fsync. Raises `OSError`."""
-    file = os.open(path, os.O_RDONLY)
+@contextmanager
+def opened(path: Path, flags: int = os.O_RDONLY) -> Iterator[int]:
+    """Yield a descriptor for a file or a directory. A new file is private. Raises `OSError`."""
+    file = os.open(path, flags, 0o600)
     try:
-        sync_open_file(file)
+        yield file
     finally:
         os.close(file)
+
+
+def sync_to_disk(path: Path) -> None:
+    """Flush a file's contents or a directory's entries with fsync. Raises `OSError`."""
+    with opened(path) as file:
+        sync_open_file(file)
 
 
 def sync_open_file(file: int) -> None:

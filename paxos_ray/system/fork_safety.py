@@ -108,11 +108,10 @@ def _run(hooks: list[Hook]) -> None:
 
 on_fork(ForkStep.LOCKS, in_child=_renew_locks)
 on_fork(ForkStep.TEMPORARY_CHANGES, in_child=_undo_changes_of_other_threads)
-if hasattr(os, "register_at_fork"):  # on Windows, `system` has the error to raise
-    # Each step is registered separately, so that Python reports its failure and runs the next.
-    for _step in ForkStep:
-        os.register_at_fork(
-            before=partial(_run, _before[_step]),
-            after_in_parent=partial(_run, _in_parent[_step]),
-            after_in_child=partial(_run, _in_child[_step]),
-        )
+# Each step is registered separately, so that Python reports its failure and runs the next.
+for _step in ForkStep:
+    os.register_at_fork(
+        before=partial(_run, _before[_step]),
+        after_in_parent=partial(_run, _in_parent[_step]),
+        after_in_child=partial(_run, _in_child[_step]),
+    )

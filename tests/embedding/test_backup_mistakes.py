@@ -1,5 +1,6 @@
 """Configuration mistakes and archive damage must be reported before they cause data loss."""
 
+import errno
 import re
 import shutil
 from functools import partial
@@ -194,3 +195,14 @@ def test_a_failed_encrypted_backup_leaves_no_values(embed, tmp_path, monkeypatch
     with pytest.raises(KeyboardInterrupt):
         island.backup(tmp_path / "backup")
     assert set((tmp_path / "backup.values").iterdir()) == before
+
+
+def test_a_silent_store_is_not_blamed_on_the_folder(embed, monkeypatch):
+    def time_out(url, *_):
+        error = StorageError(url, "the store did not respond")
+        error.errno = errno.ETIMEDOUT
+        raise error
+
+    monkeypatch.setattr("paxos_ray.storage.remote.requests.perform", time_out)
+    with pytest.raises(StorageError, match=r"^memory://backups/shop: the store did not respond"):
+        embed(from_backup="memory://backups/shop")

@@ -224,7 +224,7 @@ class Price:
 
 island = paxos_ray.embed("shop", storage=STORAGE)
 carts = island.actors("carts", Cart)
-dormant = island._running.hosts.is_dormant("carts")
+dormant = island._running.hosts.starts.is_dormant("carts")
 prices = island.actors("prices", Price)
 """
 
@@ -238,7 +238,7 @@ def test_methods_use_the_island_and_handles_that_are_defined_later(reload, tmp_p
     until(lambda: run.status().state == "waiting")
     assert reload(text).carts.status().version == 1
     shop = reload(text.replace("first", "second"))
-    until(lambda: not shop.island._running.hosts.is_dormant("carts"))
+    until(lambda: not shop.island._running.hosts.starts.is_dormant("carts"))
     assert finish(shop.carts, [(1, run.id)]) == [(3, "first")]
     assert not caplog.records
 

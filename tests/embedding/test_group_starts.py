@@ -48,7 +48,9 @@ def island(embed):
 
 def is_dormant(island, group="ledgers"):
     hosts = island.actors(group).status().hosts
-    return island._running.hosts.is_dormant(group) and all(host.pid is None for host in hosts)
+    return island._running.hosts.starts.is_dormant(group) and all(
+        host.pid is None for host in hosts
+    )
 
 
 def test_listings_and_other_groups_start_no_host(island):
@@ -86,7 +88,7 @@ def test_a_use_starts_only_its_group(island, use):
 
 def await_supervisor(island, monkeypatch):
     """Wait until the supervisor has decided whether to start the ledgers for another group."""
-    starts = island._running.hosts._starts
+    starts = island._running.hosts.starts
     start_if_used = starts.start_if_used
     decided = set()
 
@@ -123,7 +125,7 @@ def test_a_group_that_is_never_passed_starts_for_another(island, monkeypatch, me
 def test_a_use_by_an_actor_counts_when_the_program_is_quiet(monkeypatch):
     now = 0.0
     starts = GroupStarts(lambda: now)
-    monkeypatch.setattr(group_starts, "_is_importing", lambda: True)
+    monkeypatch.setattr(group_starts, "is_importing", lambda: True)
     starts.note_use("b", Use.INDIRECT)
     now = MAX_IMPORT_S
     with starts.deploying("a"):

@@ -9,11 +9,10 @@ import pytest
 
 from paxos_ray import StorageError
 from paxos_ray.embedding import ownership
-from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.embedding.ownership import Busy, Ownership, current_owner, is_wanted
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.directory import LOCK
-from paxos_ray.storage.owner import OWNER
+from paxos_ray.storage.owner import OWNER, Owner
 from tests.support.soon import SOON_S, until
 
 

@@ -80,7 +80,7 @@ def test_a_call_from_another_group_warns(island, caplog):
 
 
 def test_a_command_warns(island, caplog):
-    island._running.hosts.start("reports")
+    island._running.hosts.record_use("reports", group_starts.Use.INDIRECT)
     until(lambda: has_hosts(island))
     assert len(warnings_in(caplog)) == 1
 
@@ -91,7 +91,7 @@ def test_the_programs_own_call_does_not_warn(island, caplog):
 
 
 def test_a_client_waits_for_the_class_however_long_that_takes(island, caplog):
-    island._running.hosts.note_client_use("reports")
+    island._running.hosts.record_use("reports", group_starts.Use.CLIENT)
     (alarm,) = until(lambda: island.status().alarms)
     assert "'reports'" in alarm and "client" in alarm
     assert not has_hosts(island)
@@ -102,7 +102,7 @@ def test_a_client_waits_for_the_class_however_long_that_takes(island, caplog):
 
 def test_a_client_causes_no_warning_while_the_worker_starts(island, monkeypatch, caplog):
     monkeypatch.setattr(group_starts, "QUIET_S", 3_600)
-    island._running.hosts.note_client_use("reports")
+    island._running.hosts.record_use("reports", group_starts.Use.CLIENT)
     island.actors("summaries", Reports)  # the supervisor runs meanwhile
     assert not has_hosts(island)
     assert "'reports'" not in caplog.text
@@ -110,15 +110,15 @@ def test_a_client_causes_no_warning_while_the_worker_starts(island, monkeypatch,
 
 def test_a_class_is_expected_until_it_is_passed_or_the_program_is_ready(island, monkeypatch):
     hosts = island._running.hosts
-    assert hosts.may_pass_class("reports")
+    assert hosts.starts.may_pass_class("reports")
     monkeypatch.setattr(group_starts, "MAX_IMPORT_S", 0)
-    assert not hosts.may_pass_class("reports")
+    assert not hosts.starts.may_pass_class("reports")
     monkeypatch.setattr(group_starts, "QUIET_S", 3_600)
-    assert hosts.may_pass_class("reports")
+    assert hosts.starts.may_pass_class("reports")
     island.actors("reports", Reports)
-    assert not hosts.may_pass_class("reports")
-    assert hosts.may_pass_class("unknown")
+    assert not hosts.starts.may_pass_class("reports")
+    assert hosts.starts.may_pass_class("unknown")
     hosts.start_all()
-    assert not hosts.may_pass_class("unknown")
+    assert not hosts.starts.may_pass_class("unknown")
     with hosts.deploying("unknown"):
-        assert hosts.may_pass_class("unknown")
+        assert hosts.starts.may_pass_class("unknown")

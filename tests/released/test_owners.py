@@ -6,9 +6,9 @@ import shutil
 from pathlib import Path
 
 from paxos_ray.core.position import Position
-from paxos_ray.embedding.owner_record import FORMAT, write_owner
 from paxos_ray.embedding.ownership import Ownership
 from paxos_ray.retry import Deadline
+from paxos_ray.storage.owner import FORMAT, write_owner
 
 HERE = Path(__file__).parent
 
