@@ -30,9 +30,9 @@ from paxos_ray.durable.runtime.diagnostics.notices import Notices
 from paxos_ray.durable.runtime.diagnostics.watched_activations import EffectWatch
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.observability.monitor import line_of
-from paxos_ray.durable.runtime.replay.checked_replay import with_changes
 from paxos_ray.durable.runtime.replay.earlier_code import EarlierCode
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.state.actor_loading import with_changes
 from paxos_ray.machines.actors.calls import Store, wire_name
 from paxos_ray.machines.actors.schema.answers import LoadedActor
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest

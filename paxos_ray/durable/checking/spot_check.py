@@ -22,9 +22,9 @@ from paxos_ray.durable.data.protocol import NO_RESULT
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate
 from paxos_ray.durable.runtime.diagnostics.run_errors import error_of, note_for
-from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.replay.checked_replay import CheckedReplay
+from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.machines.actors.schema.run_rows import FAILED, NOTE
@@ -53,7 +53,7 @@ class _ReplayOnly(DryActivations):
         replay.complete(now_ms=None)  # `is_replaying` stays true
 
     @override
-    def _activate(self, turn: Turn, runner: WorkflowRunner) -> Outcome:
+    def _activate(self, turn: Turn, runner: Runner) -> Outcome:
         self._replay(turn, runner)
         error = error_of(turn.instance.loaded.execution.main)
         update = RunUpdate(NOTE) if error is None else RunUpdate(FAILED, note_for(error))

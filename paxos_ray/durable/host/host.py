@@ -61,7 +61,7 @@ from paxos_ray.durable.host.callers import Callers
 from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.ownership import Ownership
 from paxos_ray.durable.host.slot_mail import SlotMail
-from paxos_ray.durable.host.slots import Batch, Slot, Stream
+from paxos_ray.durable.host.slots import Actor, Batch, Slot, Stream
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.awaited import AwaitedActors
 from paxos_ray.durable.host.turns.turns import Turns
@@ -73,6 +73,7 @@ from paxos_ray.machines.actors.schema.answers import (
     NewActorEvent,
     Owner,
 )
+from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.replica.registry import RETIRED
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.paged_snapshot import Fields
@@ -167,6 +168,11 @@ class Host:
     def asked_at(self) -> float:
         """See `StoreClient.asked_at`."""
         return self.store.asked_at
+
+    def actor(self, key: str) -> Actor | None:
+        """Return the actor with this encoded key if it is in memory."""
+        slot = self.slots.get(slot_of(key))
+        return None if slot is None else slot.actors.get(key)
 
     def rests_until(self) -> float:
         """Return the time until which `tick` has nothing to do. Any event can move it earlier."""

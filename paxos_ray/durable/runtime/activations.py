@@ -29,7 +29,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from queue import SimpleQueue
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from paxos_ray.client.tracing import API, continue_trace
 from paxos_ray.durable.calling import large_values
@@ -51,7 +51,6 @@ from paxos_ray.durable.runtime.diagnostics.run_errors import (
     reject_requests,
     unreadable_signals,
 )
-from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, record_defaults
 from paxos_ray.durable.runtime.observability.run_traces import RunTrace
 from paxos_ray.durable.runtime.replay.checked_replay import CheckedReplay
@@ -124,7 +123,7 @@ class Activations:
     _has_spans = True  # whether to export spans when the program uses tracing
 
     def __init__(
-        self, runner: WorkflowRunner, runner_of: Callable[[int], WorkflowRunner], cache_bytes: int
+        self, runner: Runner, runner_of: Callable[[int], Runner], cache_bytes: int
     ) -> None:
         self._runner = runner
         self._runner_of = runner_of
@@ -162,10 +161,7 @@ class Activations:
         return self._runner.run(turn)
 
     def _copies(self) -> RunCopies:
-        # The simulator has no live queries, so these are real runners.
-        runner = cast(Runner, self._runner)
-        runner_of = cast(Callable[[int], Runner], self._runner_of)
-        return RunCopies(runner, runner_of, self.needs_import, self._most_bytes)
+        return RunCopies(self._runner, self._runner_of, self.needs_import, self._most_bytes)
 
     # -- the turn that starts or retries a run --------------------------------------------------
 
@@ -210,7 +206,7 @@ class Activations:
 
     # -- activations ----------------------------------------------------------------------------
 
-    def _activate(self, turn: Turn, runner: WorkflowRunner) -> Outcome:
+    def _activate(self, turn: Turn, runner: Runner) -> Outcome:
         """Deliver new events to a run, replaying it with `runner` if it is not in memory.
 
         If the run has to pause, raises `Misfit` or whatever the replay raises.
@@ -255,7 +251,7 @@ class Activations:
             outcome = outcome._replace(run=outcome.run._replace(unreadable=unreadable))
         return self._with_unread(turn, execution, outcome) if execution.inbox.total else outcome
 
-    def _replay(self, turn: Turn, runner: WorkflowRunner) -> None:
+    def _replay(self, turn: Turn, runner: Runner) -> None:
         """Load a run into `turn.instance` and replay it to the end of its journal."""
         assert turn.journal is not None
         history = History(turn.journal.rows)
@@ -395,7 +391,7 @@ class Activations:
             version = min(version, journal.Version.FUNCTIONS)
         return journal.seed_for(version, secrets.token_hex(16))
 
-    def _load(self, turn: Turn, history: History, runner: WorkflowRunner) -> LoadedRun:
+    def _load(self, turn: Turn, history: History, runner: Runner) -> LoadedRun:
         """Load a run for replay. A test island returns one that records what the method does."""
         return LoadedRun(runner, turn, history.entries[0])
 
@@ -450,7 +446,7 @@ def _stored_actor(turn: Turn, loaded: LoadedRun) -> Outcome:
         turn, loaded.instance, loaded.context, reply=NO_RESULT, before=None
     )
     if runner.code.transients:
-        constants = cast(Runner, runner).transients.commit(loaded.instance.object)
+        constants = runner.transients.commit(loaded.instance.object)
         return outcome._replace(constants=constants)
     return outcome
 

@@ -15,6 +15,7 @@ from paxos_ray.durable.calling.port import ask_island, call_store_async
 from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.runtime.circles import follow_waits
 from paxos_ray.durable.runtime.detached.process_waits import targets_of
+from paxos_ray.durable.runtime.shared_host import SharedHost
 from paxos_ray.durable.runtime.step_processes import Ask
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, change_of, query_of
@@ -102,17 +103,10 @@ class Hints:
 
 
 class LimitDeadlockWatch:
-    """Detects a step that waits for a run that is queued behind the step's own limit.
+    """Detects a step that waits for a run that is queued behind the step's own limit."""
 
-    Watches a host of `group` for steps that are deadlocked on their own limit.
-
-    `running` returns the host's attempts, oldest first.
-    """
-
-    def __init__(self, client: Client, group: str, running: Callable[[], list[Attempt]]) -> None:
-        self._client = client
-        self._group = group
-        self._running = running
+    def __init__(self, shared: SharedHost) -> None:
+        self._shared = shared
         self._since: dict[tuple[Attempt, str], float] = {}  # by attempt and queued actor's key
 
     @property
@@ -142,18 +136,22 @@ class LimitDeadlockWatch:
 
     async def _check(self) -> None:
         """Check only the oldest step of each limit: if a limit is stuck, all its steps are."""
+        client = self._shared.client
+        group = self._shared.runner.name
+        with self._shared.lock:
+            oldest_first = list(self._shared.host.turns.runs.steps.running)
         oldest: dict[str, Attempt] = {}
-        for attempt in self._running():
+        for attempt in oldest_first:
             limit = attempt.step.options.limit
             if limit and limit not in oldest and targets_of(attempt):
                 oldest[limit] = attempt
         found = []
         for limit, attempt in oldest.items():
-            waits = follow_waits(self._client, targets_of(attempt)[:_MAX_TARGETS])
+            waits = follow_waits(client, targets_of(attempt)[:_MAX_TARGETS])
             turns = [path[-1] async for path, _ in waits]
-            keys = [turn.key for turn in turns if turn.group == self._group]
-            query = query_of(self._group, Store.queued_actors, limit, keys)
-            found += [(attempt, key) for key in await ask_island(self._client, query)]
+            keys = [turn.key for turn in turns if turn.group == group]
+            query = query_of(group, Store.queued_actors, limit, keys)
+            found += [(attempt, key) for key in await ask_island(client, query)]
         self._since = {each: self._since.get(each, real_time.monotonic()) for each in found}
 
 

@@ -10,17 +10,16 @@ import asyncio
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 from itertools import count
-from typing import Any, Final
+from typing import Final
 
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.host.handover import QUICK_S
-from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.durable.runtime.program_stop import describe
+from paxos_ray.durable.runtime.shared_host import SharedHost
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.run_rows import PAUSED
 
@@ -46,27 +45,15 @@ def is_cuda_broken() -> bool:
 
 
 class CudaGuard:
-    """Checks the failures in one host of `group`. Call the methods without the host's `lock`.
+    """Checks the failures in one host. Call the methods without the host's lock.
 
-    `can_exit` says whether the host has its own process. See `StopGuard` for the other arguments.
+    `can_exit` says whether the host has its own process.
     """
 
-    def __init__(
-        self,
-        group: str,
-        host: Host,
-        lock: AbstractContextManager[Any],
-        wake: Callable[[], None],
-        targets_of: Callable[[Turn | Attempt], list[ActorName]],
-        warn: Callable[[str], None],
-    ) -> None:
+    def __init__(self, shared: SharedHost) -> None:
         self.can_exit = False
-        self._group = group
-        self._host = host
-        self._lock = lock
-        self._wake = wake
-        self._targets_of = targets_of
-        self._warn = warn
+        self._shared = shared
+        self._host = shared.host
         self._culprits: list[Turn | Attempt] = []  # the first to fail, and its possible callers
 
     def check_turn(self, turn: Turn, outcome: Outcome) -> Outcome:
@@ -86,7 +73,7 @@ class CudaGuard:
         is_elsewhere = attempt.is_detached or attempt.step.target.is_remote
         if is_elsewhere or not self._is_victim(attempt) or attempt.is_over or not self.can_exit:
             return False
-        with self._lock:
+        with self._shared.lock:
             self._host.turns.runs.steps.suspend(attempt)
         return True
 
@@ -100,17 +87,18 @@ class CudaGuard:
             return work not in self._culprits
         self._culprits = [work]
         if isinstance(work, Turn) and work.origin is not None:
-            with self._lock:  # if its caller ran again, it would repeat the call
+            with self._shared.lock:  # if its caller ran again, it would repeat the call
                 running: list[Turn | Attempt] = [
                     *self._host.turns.scheduler.running,
                     *self._host.turns.runs.steps.running,
                 ]
-            self._culprits += [each for each in running if self._targets_of(each)]
+            self._culprits += [each for each in running if self._shared.awaited_by(each)]
         advice = "Restart the program. Until then, messages that fail will wait"
         if self.can_exit:
             advice = "The host is being replaced, and other work that fails will run again"
             asyncio.run_coroutine_threadsafe(self._leave(), shared_loop())
-        self._warn(f"CUDA is unusable since {describe(self._group, work)} failed. {advice}")
+        runner = self._shared.runner
+        runner.warn(f"CUDA is unusable since {describe(runner.name, work)} failed. {advice}")
         return False
 
     async def _leave(self) -> None:
@@ -119,16 +107,15 @@ class CudaGuard:
             async with asyncio.timeout(LEAVE_S):
                 await self._until(lambda: not any(map(_is_open, self._culprits)))
                 await asyncio.sleep(QUICK_S)  # a query's reply is lost with its slot
-                with self._lock:
-                    self._host.stop(drain_s=QUICK_S)
-                self._wake()
+                with self._shared.changing() as host:
+                    host.stop(drain_s=QUICK_S)
                 await self._until(lambda: self._host.has_released_all)
         self._host.ended = RuntimeError("CUDA is unusable")
-        self._wake()
+        self._shared.wake()
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         while True:
-            with self._lock:
+            with self._shared.lock:
                 if condition():
                     return
             await asyncio.sleep(_POLL_INTERVAL_S)

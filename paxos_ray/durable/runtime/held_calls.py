@@ -11,16 +11,15 @@ Once the program is stopping, a held call keeps its actor busy.
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Final
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
-from paxos_ray.durable.host.turns.turns import Turns
 from paxos_ray.durable.runtime import program_stop
 from paxos_ray.durable.runtime.program_stop import ProgramStop, describe
+from paxos_ray.durable.runtime.shared_host import SharedHost
 from paxos_ray.system import real_time
 
 CALL_HOLD_S: Final = 5.0
@@ -38,29 +37,24 @@ class _LateCall:
 
 
 class HeldCalls:
-    """The held calls of one host of `group`.
+    """The held calls of one host.
 
-    `lock` is the host's lock, and `wake` makes the host flush. `is_serving` returns whether the
-    host is still running, and `is_awaited` whether the grace period waits for a turn.
+    `is_serving` returns whether the host is still running, and `is_awaited` whether the grace
+    period waits for a turn.
     """
 
     def __init__(
         self,
         stop: ProgramStop[Any],
-        group: str,
-        turns: Turns,
-        lock: AbstractContextManager[Any],
-        wake: Callable[[], None],
+        shared: SharedHost,
         is_serving: Callable[[], bool],
         is_awaited: Callable[[Turn], bool],
     ) -> None:
         self.blocked: set[Turn] = set()
         """The turns whose methods have returned, and whose threads are waiting here."""
         self._stop = stop
-        self._group = group
-        self._turns = turns
-        self._lock = lock
-        self._wake = wake
+        self._shared = shared
+        self._group = shared.runner.name
         self._is_serving = is_serving
         self._is_awaited = is_awaited
         self._late: dict[Actor, deque[_LateCall]] = {}
@@ -86,7 +80,7 @@ class HeldCalls:
     def hold(self, turn: Turn, outcome: Outcome) -> Outcome:
         """Return the failure of another process's call once it is safe to pass it to the host."""
         delay_s = self._stop.await_notice(turn)
-        with self._lock:
+        with self._shared.lock:
             if delay_s and _can_be_late(turn, outcome) and not self._stop.holds_failures:
                 self._add(_LateCall(turn, outcome, real_time.monotonic() + delay_s))
                 return outcome._replace(is_held=True)
@@ -99,7 +93,7 @@ class HeldCalls:
                 while self._must_hold(turn):
                     time.sleep(_POLL_INTERVAL_S)
         finally:
-            with self._lock:
+            with self._shared.lock:
                 self.blocked.discard(turn)
         return outcome
 
@@ -118,7 +112,7 @@ class HeldCalls:
             return True
         actor = turn.actor
         now = real_time.monotonic()
-        with self._lock:
+        with self._shared.lock:
             held_s = now - self._held_since.setdefault(actor.key, now)
             if actor.depth or any(map(self.is_own, actor.queue)):
                 return False
@@ -137,17 +131,16 @@ class HeldCalls:
             if wait_s := self._wait_s(late):
                 shared_loop().call_later(wait_s, self._release, actor)
                 return
-            with self._lock:
+            with self._shared.changing() as host:
                 calls.popleft()
                 actor.late_streams = actor.late_streams[1:]
                 has_more = bool(calls)
                 if not has_more:
                     del self._late[actor]
                 if not late.turn.is_cancelled:  # otherwise it already has an outcome
-                    self._turns.end(late.turn, late.outcome)
+                    host.turns.end(late.turn, late.outcome)
                 elif not actor.slot.forgotten:
-                    self._turns.advance(actor)
-            self._wake()
+                    host.turns.advance(actor)
 
     def _wait_s(self, late: _LateCall) -> float:
         """Return when to look at a late call again, or 0 if its failure can be recorded."""

@@ -8,23 +8,21 @@ The same turn moves the surviving items out of its actor's sparse packs, which f
 """
 
 import os
-from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from paxos_ray.client import blocking
-from paxos_ray.client.client import Client
 from paxos_ray.client.large_values import CallDeadline, is_stored
 from paxos_ray.durable.calling.large_values import Loan
 from paxos_ray.durable.calling.packed_items import PackReader
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns import packing
 from paxos_ray.durable.host.turns.failures import failure
 from paxos_ray.durable.host.turns.packing import Pack, Packer
 from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
+from paxos_ray.durable.runtime.shared_host import SharedHost
 from paxos_ray.machines.actors.schema.pack_rows import NONCE_BYTES, Survivors
 from paxos_ray.machines.errors import IslandFull, TurnCancelled
 from paxos_ray.machines.level import Feature
@@ -45,28 +43,13 @@ _RETRY_DELAY_S: Final = 0.2
 
 
 class ItemPacker:
-    """Packs items for the host that uses `store`.
+    """Packs the items of one host's turns."""
 
-    `lock` guards the host, `wake` makes it send its reads, and `is_serving` returns False once it
-    has stopped. `warn` logs a message once.
-    """
-
-    def __init__(
-        self,
-        client: Client,
-        store: StoreClient,
-        lock: AbstractContextManager[Any],
-        wake: Callable[[], None],
-        is_serving: Callable[[], bool],
-        warn: Callable[[str], None],
-    ) -> None:
-        self._client = client
-        self._store = store
-        self._lock = lock
-        self._wake = wake
-        self._is_serving = is_serving
-        self._warn = warn
-        self.reader = PackReader(client)
+    def __init__(self, shared: SharedHost) -> None:
+        self._shared = shared
+        self._client = shared.client
+        self._warn = shared.runner.warn
+        self.reader = PackReader(shared.client)
         self.loans: dict[Turn, list[Loan]] = {}
         """The packs of the turns whose outcomes may still be committed."""
         self._hour_began = real_time.monotonic()
@@ -89,9 +72,8 @@ class ItemPacker:
             turn.instance = None  # it has the changes
             return failure(error)._replace(retry=True)
         finally:
-            with self._lock:
+            with self._shared.changing():
                 self.loans[turn] = loans
-            self._wake()
 
     def end_loans(self) -> None:
         """End the loans that no commit needs anymore. The caller must hold the lock."""
@@ -112,11 +94,10 @@ class ItemPacker:
         """
         answer = Future[list[Survivors]]()
         written = sum(sum(map(len, each.items)) for each in outcome.items)
-        with self._lock:
+        with self._shared.changing() as host:
             if not (turn.is_cancelled or turn.actor.slot.forgotten):
                 limit_bytes = max(packing.SIZES.most, 2 * written)
-                self._store.load_survivors(turn.actor, limit_bytes, answer.set_result)
-        self._wake()
+                host.store.load_survivors(turn.actor, limit_bytes, answer.set_result)
         while True:
             self._check_wanted(turn)
             with suppress(TimeoutError):
@@ -196,7 +177,7 @@ class ItemPacker:
             )
 
     def _check_wanted(self, turn: Turn) -> None:
-        is_over = self._client.closed or not self._is_serving()
+        is_over = self._client.closed or not self._shared.is_serving()
         if is_over or turn.is_cancelled or turn.actor.slot.forgotten:
             raise TurnCancelled(f"{turn.method} was cancelled before its changes were stored")
 

@@ -13,10 +13,11 @@ from paxos_ray.durable.code.import_guard import ImportGuard, import_guard
 from paxos_ray.durable.collections.owner import ActorCollections, current_collections
 from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
 from paxos_ray.durable.runtime.observability.run_traces import RunTrace
+from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.state.storing import Instance
 from paxos_ray.durable.runtime.workers import timeout_suspended
+from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.workflow_contexts.run import RunContext
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.execution import Execution
@@ -46,7 +47,7 @@ class _UserWorkflow:
     """
 
     def __init__(
-        self, code: WorkflowClass, method: str, actor: Any, warn: Callable[..., None]
+        self, code: ActorClass, method: str, actor: Any, warn: Callable[..., None]
     ) -> None:
         self.warn = warn
         self._class = code
@@ -131,7 +132,7 @@ class _Active:
 
     def __init__(
         self,
-        runner: WorkflowRunner,
+        runner: Runner,
         turn: Turn,
         collections: ActorCollections,
         run: LoadedRun | None = None,
@@ -161,7 +162,7 @@ class _Active:
 class LoadedRun:
     """A run in memory, with a private copy of its actor."""
 
-    def __init__(self, runner: WorkflowRunner, turn: Turn, start: Entry) -> None:
+    def __init__(self, runner: Runner, turn: Turn, start: Entry) -> None:
         self.instance = Instance(runner.states.new_collections())
         self.size = 0
         self.step_watch: Any = None
@@ -219,7 +220,7 @@ def _is_pinned(turn: Turn) -> bool:
     return turn.journal is not None and turn.journal.version.is_pinned
 
 
-def record_defaults(code: WorkflowClass, method: str, start: Entry) -> Entry:
+def record_defaults(code: ActorClass, method: str, start: Entry) -> Entry:
     """Add omitted arguments' defaults to the `start` entry of a method with `FieldDefaults`.
 
     Records a workflow's `FieldDefaults` in the first entry of its journal.
@@ -237,7 +238,7 @@ def record_defaults(code: WorkflowClass, method: str, start: Entry) -> Entry:
 
 
 def with_defaults(
-    code: WorkflowClass,
+    code: ActorClass,
     method: str,
     start: Entry,
     args: Sequence[Any],

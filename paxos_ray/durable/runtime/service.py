@@ -45,6 +45,7 @@ from paxos_ray.durable.runtime.observability.monitor import activity_of
 from paxos_ray.durable.runtime.program_stop import stop_of
 from paxos_ray.durable.runtime.replay.earlier_code import IMPORT_WAIT_S, EarlierCode
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.shared_host import SharedHost
 from paxos_ray.durable.runtime.step_processes import StepProcesses
 from paxos_ray.durable.runtime.stop_guard import StopGuard
 from paxos_ray.durable.runtime.workers import Lane, Workers
@@ -63,7 +64,6 @@ from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import new_actors_of
 from paxos_ray.machines.actors.schema.failure_messages import PINNED_MARK
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
-from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import Plain, named
 from paxos_ray.machines.actors.schema.step_rows import AttemptName
 from paxos_ray.machines.classes.decorators import is_concurrent, is_live, is_query
@@ -169,29 +169,21 @@ class HostService:
         port = ClientPort(client, self._wake.from_loop, self._lock)
         self.failure_log = FailureLog(name)
         self.host = Host(name, id, port, settings, self._hosted_code())
-        self._replies = ReplyValues(client, self.host.large_calls, self._lock, self._wake)
         self._has_joined: bool = False
-        self._packer = ItemPacker(
-            client,
-            self.host.store,
-            self._lock,
-            self._wake,
-            lambda: self._has_joined,
-            self._runner.warn,
+        self._shared = SharedHost(
+            client, self._runner, self.host, self._lock, self._wake, lambda: self._has_joined
         )
+        self._replies = ReplyValues(self._shared)
+        self._packer = ItemPacker(self._shared)
         stop = stop_of(client)
-        self._guard: StopGuard | None = None
-        if stop is not None:
-            self._guard = StopGuard(stop, name, self.host, self._lock, self._wake, self._awaited_by)
-        self.cuda = CudaGuard(
-            name, self.host, self._lock, self._wake, self._awaited_by, self._runner.warn
-        )
+        self._guard = None if stop is None else StopGuard(stop, self._shared)
+        self.cuda = CudaGuard(self._shared)
         if self._runner.code.workflows or activations is not None:
             self._load_workflows()
         turns = self.host.turns
         lanes = Lane(turns, self._run_turn), Lane(turns.runs.steps, self._run_step)
         self._workers = Workers(*lanes, self._lock, self._wake)
-        self._own_limits = LimitDeadlockWatch(client, name, self._running_steps)
+        self._own_limits = LimitDeadlockWatch(self._shared)
         self._admitting: asyncio.Task[None] | None = None
         self._rest: asyncio.Future[None] | None = None
         self._rests_until = 0.0
@@ -288,7 +280,7 @@ class HostService:
 
     def waits_for(self, key: str) -> Awaited:
         """Return an actor's `ActorContext._current_wait`. Empty if no method is running."""
-        actor = self._actor(key)
+        actor = self.host.actor(key)
         if actor is None:
             return Awaited("", [])
         # The lock is not held, so each attribute is read once, and the attempts are copied.
@@ -351,34 +343,18 @@ class HostService:
 
     def hurry(self, depths: Mapping[str, int]) -> None:
         """Handle a priority hint for the actors with these keys. See `AwaitedActors.hurry`."""
-        with self._lock:
+        with self._shared.changing() as host:
             for key, depth in depths.items():
-                slot = self.host.slots.get(slot_of(key))
-                if slot is not None and key in slot.actors:
-                    self.host.awaited.hurry(slot.actors[key], depth)
-        self._wake()
+                if (actor := host.actor(key)) is not None:
+                    host.awaited.hurry(actor, depth)
 
     def activity(self, key: str | None = None) -> Fields:
         """Return `HostActivity` as plain fields. With `key`, list only that actor's turns."""
         with self._lock:
             return activity_of(self.host, self._runner.package, key, self._own_limits.stall).plain()
 
-    def _awaited_by(self, work: Turn | Attempt) -> list[ActorName]:
-        context = self._runner.running.get(work) if isinstance(work, Turn) else work.context
-        if context is not None:
-            return list(context._awaited_actors())  # noqa: SLF001 - internal API
-        return [] if isinstance(work, Turn) else awaited_runs_of(work)
-
-    def _running_steps(self) -> list[Attempt]:
-        with self._lock:
-            return list(self.host.turns.runs.steps.running)
-
-    def _actor(self, key: str) -> Actor | None:
-        slot = self.host.slots.get(slot_of(key))
-        return None if slot is None else slot.actors.get(key)
-
     def _attempts_of(self, key: str) -> list[Attempt]:
-        actor = self._actor(key)
+        actor = self.host.actor(key)
         run = None if actor is None else actor.run
         return [] if run is None else list(run.attempts.copy())
 
@@ -408,17 +384,7 @@ class HostService:
     def _follow(self, attempt: Attempt) -> None:
         from paxos_ray.durable.runtime.detached.detached_steps import DetachedSteps
 
-        DetachedSteps(
-            self._client,
-            self._runner,
-            self._processes,
-            self._observe,
-            self._report,
-            self._add,
-            self._release,
-            self._note,
-            self._advise,
-        ).follow(attempt)
+        DetachedSteps(self._shared, self._processes, self._report).follow(attempt)
 
     def _lend_reply(self, turn: Turn, reply: bytes) -> bytes:
         return self._replies.lend(turn, reply)
@@ -494,30 +460,6 @@ class HostService:
             return True
         return self._guard is not None and self._guard.hold_step(attempt, failure)
 
-    def _add(self, attempt: Attempt) -> None:
-        with self._lock:
-            self.host.turns.runs.steps.add([attempt])
-        self._wake()
-
-    def _release(self, undo: Attempt) -> None:
-        with self._lock:
-            self.host.turns.runs.steps.release_permit(undo)
-        self._wake()
-
-    def _advise(self, undo: Attempt, advice: str) -> None:
-        with self._lock:
-            self.host.turns.runs.advise(undo, advice)
-        self._wake()
-
-    def _observe(self, attempt: Attempt, reports: int, age_s: float) -> None:
-        with self._lock:
-            self.host.turns.runs.steps.observe(attempt, reports, age_s)
-
-    def _note(self, attempt: Attempt, process: Process) -> None:
-        with self._lock:
-            self.host.turns.runs.steps.note_process(attempt, process.pack())
-        self._wake()
-
     def _read_items(self, turn: Turn, request: PageRequest) -> ItemsPage:
         """Block a turn's thread until a page arrives, or raise `TurnCancelled` or `NoContext`."""
         if in_event_loop() and asyncio.get_running_loop() is self._loop:
@@ -526,9 +468,8 @@ class HostService:
 
     def _read_page(self, turn: Turn, request: PageRequest) -> ItemsPage:
         answer = Future[ItemsPage | None]()
-        with self._lock:
-            self.host.turns.items.read(turn, request, answer.set_result)
-        self._wake()
+        with self._shared.changing() as host:
+            host.turns.items.read(turn, request, answer.set_result)
         # There is no response if the slot is forgotten or the host stops.
         while self._has_joined and not (turn.is_cancelled or turn.actor.slot.forgotten):
             with suppress(TimeoutError):
@@ -638,10 +579,9 @@ class HostService:
         origins = [origin for _, origin in waiting]
         name = ActorName(self._name, actor.key)
         circle = await find_circle(self._client, name, origins) if origins else None
-        with self._lock:
+        with self._shared.changing() as host:
             # The search takes time. If the turn or run has ended since, the cycle is gone.
             if circle and running in (actor.run, actor.turn):
                 for turn, origin in waiting:
                     if origin == circle[-1]:
-                        self.host.turns.refuse(turn, circle_error(circle))
-        self._wake()
+                        host.turns.refuse(turn, circle_error(circle))

@@ -12,24 +12,22 @@ program itself is waiting for. A run whose timeout is already ticking keeps star
 """
 
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
+from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 from paxos_ray.durable.data.protocol import ActorName
-from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.durable.runtime.detached.attempt_watch import name_of
 from paxos_ray.durable.runtime.detached.process_waits import awaited_runs_of
 from paxos_ray.durable.runtime.held_calls import HeldCalls
 from paxos_ray.durable.runtime.program_stop import NOTICE_DELAY_S, ProgramStop, describe
+from paxos_ray.durable.runtime.shared_host import SharedHost
 from paxos_ray.durable.workflows.journal import CANCEL, ERROR, NEXT_ATTEMPT, TIMER, Entry
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.system import real_time
 
 _METHODS: Final = TurnKind.CALL, TurnKind.MESSAGE
@@ -50,39 +48,24 @@ class _HeldMessage:
 
 
 class StopGuard:
-    """Applies the shutdown state `stop` to one host of `group`.
+    """Applies the shutdown state `stop` to one host. The methods acquire its lock themselves."""
 
-    The methods acquire the host's `lock` themselves. `wake` makes the host flush. `targets_of`
-    returns the actors that a turn or an attempt is waiting for.
-    """
-
-    def __init__(
-        self,
-        stop: ProgramStop[StopGuard],
-        group: str,
-        host: Host,
-        lock: AbstractContextManager[Any],
-        wake: Callable[[], None],
-        targets_of: Callable[[Turn | Attempt], list[ActorName]],
-    ) -> None:
+    def __init__(self, stop: ProgramStop[StopGuard], shared: SharedHost) -> None:
         self.stop = stop
         self.released: dict[Turn, Outcome] = {}
         """Messages whose next turn returns their held outcome instead of calling the method."""
-        self._group = group
-        self._host = host
-        self._lock = lock
-        self._targets_of = targets_of
-        self._turns = host.turns
-        self._steps = host.turns.runs.steps
+        self._group = shared.runner.name
+        self._host = shared.host
+        self._lock = shared.lock
+        self._targets_of = shared.awaited_by
+        self._turns = shared.host.turns
+        self._steps = shared.host.turns.runs.steps
         self._held_steps: dict[Attempt, _HeldStep] = {}
         self._held_messages: dict[Turn, _HeldMessage] = {}
         self._awaited_turns: set[Turn] = set()  # by the grace period
         self._calls = HeldCalls(
             stop,
-            group,
-            host.turns,
-            lock,
-            wake,
+            shared,
             is_serving=lambda: self in stop.guards,
             is_awaited=lambda turn: turn in self._awaited_turns,
         )
@@ -195,8 +178,7 @@ class StopGuard:
         return [target for each in work if each is not None for target in self._targets_of(each)]
 
     def _actor(self, name: ActorName) -> Actor | None:
-        slot = self._host.slots.get(slot_of(name.key)) if name.group == self._group else None
-        return None if slot is None else slot.actors.get(name.key)
+        return self._host.actor(name.key) if name.group == self._group else None
 
     def longest_s(self, group: str, method: str) -> float:
         """Return the duration of a method's longest turn in this host, or 0. Needs no lock."""

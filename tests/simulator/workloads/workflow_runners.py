@@ -1,7 +1,7 @@
 """The user side of a simulated host: a class, its states, and its method runner.
 
 The real `Activations` runs and replays the simulated workflows, and reaches user code only through
-`durable.runtime.interfaces`. These classes implement those interfaces without pickled code or
+a `Runner`. These classes implement the parts of it that workflows use, without pickled code or
 threads. An actor's state is just the ledger's number for the run that produced it, so a lost or
 stale state shows up as a wrong number.
 """
@@ -19,7 +19,6 @@ from paxos_ray.durable.data.protocol import NO_RESULT, encode_error
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.durable.runtime.activations import Activations
-from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.state.storing import Instance
 from paxos_ray.durable.workflows import journal
@@ -39,7 +38,7 @@ from tests.simulator.world.monitor import Violation
 
 
 class _Class:
-    """The `WorkflowClass` of a `SimulatedActor`. Each argument and signal is a number."""
+    """The `ActorClass` of a `SimulatedActor`. Each argument and signal is a number."""
 
     name = SimulatedActor.__name__
     fingerprint = ""
@@ -77,7 +76,7 @@ class _Class:
 
 
 class _States:
-    """The `WorkflowStates` of actors whose states are the numbers of runs in the ledger."""
+    """The `StateWriter` of actors whose states are the numbers of runs in the ledger."""
 
     def __init__(self, island: WorkflowIsland, version: int) -> None:
         self._runs = island.ledger.runs
@@ -104,7 +103,7 @@ class _States:
 
 
 class SimulatedRunner:
-    """The `WorkflowRunner` for one version in a simulated host.
+    """The `Runner` for one version in a simulated host.
 
     Args:
         code_of: Returns the code for any version.
@@ -215,11 +214,11 @@ class SimulatedActivations(Activations):
     def __init__(
         self,
         island: WorkflowIsland,
-        runner: WorkflowRunner,
-        runner_of: Callable[[int], WorkflowRunner],
+        runner: SimulatedRunner,
+        runner_of: Callable[[int], SimulatedRunner],
         cache_bytes: int,
     ) -> None:
-        super().__init__(runner, runner_of, cache_bytes)
+        super().__init__(runner, runner_of, cache_bytes)  # type: ignore[arg-type]
         self._random = island.random
         self.loaded: list[LoadedRun] = []
 

@@ -20,7 +20,7 @@ Less common paths have their own modules: `actor_reads`, `queries`, `suspicious_
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import takewhile
 from typing import Final
@@ -40,7 +40,6 @@ from paxos_ray.durable.host.cache import ActorCache, IdleWatch
 from paxos_ray.durable.host.current_mail import CurrentMail
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.hosted_code import HostedCode
-from paxos_ray.durable.host.method_totals import MethodTotals, count_turn
 from paxos_ray.durable.host.placeholders import Placeholders
 from paxos_ray.durable.host.queries import QueriesOnCopies
 from paxos_ray.durable.host.runs.runs import Runs
@@ -77,6 +76,16 @@ SILENT_CALLER_S: Final = 10.0
 After that, its calls proceed so that other callers are not blocked. Its queries are rejected,
 because they change nothing and would only add replies.
 """
+
+
+@dataclass(slots=True)
+class MethodTotals:
+    """See `MethodStats`."""
+
+    turns: int = 0
+    errors: int = 0
+    time_s: float = 0.0
+    longest_s: float = 0.0
 
 
 class Turns:
@@ -480,7 +489,7 @@ class Turns:
         self.cache.set_instance(turn.actor, turn.instance, turn.item_bytes)
         turn.instance = None
         if not outcome.is_held or turn.is_call:  # a held message gets another turn
-            count_turn(self.totals, turn, outcome, time_s)
+            self._count(turn, outcome, time_s)
         self.end(turn, outcome)
 
     def abort(self, turn: Turn, outcome: Outcome) -> None:
@@ -490,9 +499,20 @@ class Turns:
             # The turn's thread may keep modifying the instance, so the next turn loads a new one.
             self.cache.set_instance(turn.actor, None)
             self.abandoned.add(turn)
-            count_turn(self.totals, turn, outcome, self.now - turn.began)
+            self._count(turn, outcome, self.now - turn.began)
             self._code.interrupt_turn(turn)
         self.end(turn, outcome)
+
+    def _count(self, turn: Turn, outcome: Outcome, time_s: float) -> None:
+        """Add a turn to `totals` if the class defines its method. Callers can send any name."""
+        totals = self.totals.get(turn.method)
+        if totals is not None:
+            totals.turns += 1
+            totals.time_s += time_s
+            if time_s > totals.longest_s:
+                totals.longest_s = time_s
+            if outcome.error is not None:
+                totals.errors += 1
 
     def discard(self, actor: Actor, outcome_of: Callable[[Turn], Outcome | None]) -> bool:
         """End each of an actor's waiting turns for which `outcome_of` returns an outcome.

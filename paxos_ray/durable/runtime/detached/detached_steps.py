@@ -16,7 +16,6 @@ from contextvars import Context
 from functools import partial
 from typing import Final
 
-from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.tracing import to_header
 from paxos_ray.durable.calling.port import ask_island
@@ -24,10 +23,10 @@ from paxos_ray.durable.code.import_guard import import_guard
 from paxos_ray.durable.runtime.detached.attempt_watch import AttemptWatch, name_of
 from paxos_ray.durable.runtime.import_waits import FIRST_DELAY_S
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.shared_host import SharedHost
 from paxos_ray.durable.runtime.step_processes import NO_IMPORT, OTHER_FILES, StepJob, StepProcesses
 from paxos_ray.durable.runtime.steps.busy_callees import await_watched
 from paxos_ray.durable.runtime.steps.callee_waits import (
-    Advise,
     await_callees,
     read_detached_callees,
     recheck_overdue,
@@ -53,39 +52,16 @@ _MAX_IMPORT_DELAY_S: Final = 300.0  # each attempt costs a process and journal e
 
 
 class DetachedSteps:
-    """Monitors attempts for a host and invokes callbacks in the host's event loop.
-
-    Args:
-        observe: Called while an attempt's function is running, with the number of reports so far
-            and the function's running time in seconds.
-        report: Called with an attempt's outcome.
-        add: Called when an attempt that runs in the host may start.
-        release: Called before an undo waits for its callees, which may need its permit.
-        note: Called with the process that claimed an attempt.
-        advise: See `Advise`.
-    """
+    """Monitors attempts in a host's event loop, and calls `report` there with their outcomes."""
 
     def __init__(
-        self,
-        client: Client,
-        runner: Runner,
-        processes: StepProcesses,
-        observe: Callable[[Attempt, int, float], None],
-        report: Callable[[Attempt, Entry], None],
-        add: Callable[[Attempt], None],
-        release: Callable[[Attempt], None],
-        note: Callable[[Attempt, Process], None],
-        advise: Advise,
+        self, shared: SharedHost, processes: StepProcesses, report: Callable[[Attempt, Entry], None]
     ) -> None:
-        self._client = client
-        self._runner = runner
+        self._shared = shared
+        self._client = shared.client
+        self._runner = shared.runner
         self._processes = processes
-        self._observe = observe
         self._report = report
-        self._add = add
-        self._release = release
-        self._note = note
-        self._advise = advise
 
     def follow(self, attempt: Attempt) -> None:
         """Start monitoring a detached attempt, or the work that a local attempt waits for.
@@ -107,7 +83,8 @@ class DetachedSteps:
             try:
                 await self._await_earlier_work(attempt, watch)
                 if not attempt.is_detached:
-                    self._add(attempt)
+                    with self._shared.changing() as host:
+                        host.turns.runs.steps.add([attempt])  # it may start now
                     return
                 entry = await watch.outcome()
             except Exception as error:  # noqa: BLE001 - Ray is down, or the actors were retired
@@ -162,10 +139,22 @@ class DetachedSteps:
             self._runner.alarm_soon(f"a detached step has had to wait: {entry.error}")
 
     def _on_record(self, attempt: Attempt, record: AttemptRecord) -> None:
-        self._observe(attempt, record.reports, (self._runner.now_ms() - record.since_ms) / 1000)
+        age_s = (self._runner.now_ms() - record.since_ms) / 1000
+        with self._shared.lock:
+            self._shared.host.turns.runs.steps.observe(attempt, record.reports, age_s)
 
     def _on_claim(self, attempt: Attempt, record: AttemptRecord) -> None:
-        self._note(attempt, Process.of_claim(record))
+        with self._shared.changing() as host:
+            host.turns.runs.steps.note_process(attempt, Process.of_claim(record).pack())
+
+    def _release(self, undo: Attempt) -> None:
+        """Free the permit of an undo that is about to wait, because its callees may need it."""
+        with self._shared.changing() as host:
+            host.turns.runs.steps.release_permit(undo)
+
+    def _advise(self, undo: Attempt, advice: str) -> None:
+        with self._shared.changing() as host:
+            host.turns.runs.advise(undo, advice)
 
     def _job_for(self, attempt: Attempt) -> StepJob:
         """Return everything the attempt's process needs, or raise `InvalidArguments`."""

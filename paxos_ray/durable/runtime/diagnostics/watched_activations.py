@@ -8,13 +8,12 @@ from contextlib import contextmanager
 from functools import partial
 from traceback import walk_stack
 from types import FrameType
-from typing import Any, Final, NamedTuple, cast, override
+from typing import Any, Final, NamedTuple, override
 
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.diagnostics.step_changes import Role, StepWatch, may_share
-from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.workflows.activation.effects import Effects
@@ -179,8 +178,6 @@ class EffectWatch:
 class WatchedActivations(Activations):
     """Detects mutations by a workflow's steps, and warns about side effects in its first runs."""
 
-    _runner: Runner
-
     def __init__(
         self, runner: Runner, runner_of: Callable[[int], Runner], cache_bytes: int
     ) -> None:
@@ -189,8 +186,8 @@ class WatchedActivations(Activations):
         self._effect_watches = defaultdict[str, EffectWatch](EffectWatch)
 
     @override
-    def _activate(self, turn: Turn, runner: WorkflowRunner) -> Outcome:
-        guard = cast(Runner, runner).code.shared
+    def _activate(self, turn: Turn, runner: Runner) -> Outcome:
+        guard = runner.code.shared
         if not guard.watches:
             return self._activate_watched(turn, runner)
         guard.enter(turn)
@@ -202,7 +199,7 @@ class WatchedActivations(Activations):
                 self._runner.alarm_soon(text)
         return outcome
 
-    def _activate_watched(self, turn: Turn, runner: WorkflowRunner) -> Outcome:
+    def _activate_watched(self, turn: Turn, runner: Runner) -> Outcome:
         if turn.instance is not None and turn.instance.loaded.step_watch is not None:
             turn.instance.loaded.step_watch.pause()
         watch = self._effect_watches[turn.method]

@@ -3,8 +3,7 @@
 The other functions here also try other code on a run without side effects (rule "fit comes first").
 """
 
-from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import copy
 from dataclasses import replace
@@ -14,17 +13,19 @@ from typing import Any
 
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome
-from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
+from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.state.actor_loading import with_changes
 from paxos_ray.durable.runtime.state.storing import Instance
 from paxos_ray.durable.runtime.workers import timeout_suspended
+from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.client.request_names import describe_signal
 from paxos_ray.durable.workflows.execution import Execution
 from paxos_ray.durable.workflows.journal import Misfit, Version
 from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.replay.replay import Replay
-from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest, StoredItem
+from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.errors import InvalidArguments, MigrationFailed, UnknownObject, format_error
 from paxos_ray.machines.user_code.changed_classes import Mismatch
@@ -47,7 +48,7 @@ class CheckedReplay:
         turn: Turn,
         history: History,
         loaded: LoadedRun,
-        runner_of: Callable[[int], WorkflowRunner],
+        runner_of: Callable[[int], Runner],
         needs_import: Callable[[int], bool],
     ) -> None:
         assert turn.journal is not None
@@ -110,7 +111,7 @@ class CheckedReplay:
             return first.misfit(second, earlier=second)
         return first.misfit(second, None if earlier is None else earlier.arguments)
 
-    def _earlier_runner(self) -> WorkflowRunner | None:
+    def _earlier_runner(self) -> Runner | None:
         """Return the runner for the run's last compatible code, if it can be loaded."""
         if not self._has_lost_code:
             with suppress(Misfit, UnknownObject), timeout_suspended(self._turn), outside_workflow():
@@ -143,7 +144,7 @@ class CheckedReplay:
             return self._rehearse(runner, is_recording)
         return None
 
-    def _rehearse(self, runner: WorkflowRunner, is_recording: bool = False) -> Execution:
+    def _rehearse(self, runner: Runner, is_recording: bool = False) -> Execution:
         """Replay a copy of the run without side effects. Each replay gets the full timeout."""
         turn = self._turn
         first = self._loaded.execution
@@ -177,7 +178,7 @@ def check_waiting_values(turn: Turn, history: History, loaded: LoadedRun, can_st
                 raise Misfit(f"{subject} cannot be loaded: {format_error(error)}") from None
 
 
-def check_detached(history: History, earlier: Callable[[], WorkflowClass], new: LoadedRun) -> None:
+def check_detached(history: History, earlier: Callable[[], ActorClass], new: LoadedRun) -> None:
     """Raise `Misfit` if a running detached step could return a value that `new` cannot load.
 
     The step is still running the code that `earlier` returns.
@@ -218,7 +219,7 @@ def _waiting_values(turn: Turn, history: History, loaded: LoadedRun) -> Iterator
                 yield f"the checkpoint of the step {name}", partial(load_value, *stored)
 
 
-def after_migration(runner: WorkflowRunner, migration: Outcome) -> WorkflowRunner:
+def after_migration(runner: Runner, migration: Outcome) -> Runner:
     """Return a copy of a runner that sees the actor as it would be after `migration`."""
 
     def load(turn: Turn, instance: Instance) -> object:
@@ -233,23 +234,3 @@ def after_migration(runner: WorkflowRunner, migration: Outcome) -> WorkflowRunne
     migrated.load = load
     migrated.read_items = read_items
     return migrated  # type: ignore[no-any-return]
-
-
-def with_changes(page: ItemsPage, collection: int, outcome: Outcome) -> ItemsPage:
-    """Return a stored collection page with the outcome's changes applied."""
-    items = dict(zip(page.keys, page.items, strict=True))
-    for changes in outcome.items:
-        if changes.collection == collection:
-            for start, end in changes.removed:
-                for key in page.keys[_between(page.keys, start, end)]:
-                    items.pop(key, None)
-            part = _between(changes.keys, page.start, page.end)
-            for key, packed in zip(changes.keys[part], changes.items[part], strict=True):
-                items[key] = StoredItem(outcome.version, packed)
-    keys = sorted(items)
-    return page._replace(keys=keys, items=[items[key] for key in keys])
-
-
-def _between(keys: Sequence[str], start: str, end: str) -> slice:
-    """Return the slice of sorted keys from `start` (inclusive) to `end` (exclusive)."""
-    return slice(bisect_left(keys, start), bisect_left(keys, end))

@@ -21,9 +21,9 @@ from paxos_ray.durable.host.turns.failures import not_a_workflow, paused, with_m
 from paxos_ray.durable.host.turns.turn_results import Outcome, RunUpdate
 from paxos_ray.durable.runtime.diagnostics.run_errors import error_of, note_for, pause_or_fail
 from paxos_ray.durable.runtime.import_waits import ImportPending
-from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard
 from paxos_ray.durable.runtime.replay.checked_replay import after_migration, check_detached
+from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.workers import timeout_suspended
 from paxos_ray.durable.workflows.journal import Misfit
 from paxos_ray.durable.workflows.replay.history import History
@@ -54,9 +54,9 @@ class VersionChoice:
 
     def __init__(
         self,
-        current: WorkflowRunner,
-        runner_of: Callable[[int], WorkflowRunner],
-        activate: Callable[[Turn, WorkflowRunner], Outcome],
+        current: Runner,
+        runner_of: Callable[[int], Runner],
+        activate: Callable[[Turn, Runner], Outcome],
         replay: Callable[[Turn, History, LoadedRun], None],
     ) -> None:
         self._current = current
@@ -125,7 +125,7 @@ class VersionChoice:
             return not isinstance(misfit, ImportPending)
         return False
 
-    def _pinned_runner(self, turn: Turn, version: int) -> WorkflowRunner:
+    def _pinned_runner(self, turn: Turn, version: int) -> Runner:
         """Return a version's runner, or raise `Misfit` if it cannot run the turn's actor.
 
         That is the case if the code cannot be loaded, files that it imports have changed, or newer
@@ -142,7 +142,7 @@ class VersionChoice:
             )
         return runner
 
-    def _runner_or_wait(self, turn: Turn, version: int) -> WorkflowRunner:
+    def _runner_or_wait(self, turn: Turn, version: int) -> Runner:
         """Return a version's runner.
 
         If its application cannot be imported yet, marks the turn so that the host retries it later
@@ -154,7 +154,7 @@ class VersionChoice:
             turn_imports.failure = note_for(pending)
             raise
 
-    def _runner(self, turn: Turn, version: int) -> WorkflowRunner:
+    def _runner(self, turn: Turn, version: int) -> Runner:
         if version == self._current.version:
             return self._current
         with timeout_suspended(turn):  # loading code does not count toward the turn's timeout
@@ -203,7 +203,7 @@ class VersionChoice:
         return None if error is None else RunUpdate(FAILED, f"the code raises {note_for(error)}")
 
     def _replay_on_trial(
-        self, turn: Turn, history: History, runner: WorkflowRunner
+        self, turn: Turn, history: History, runner: Runner
     ) -> BaseException | None:
         """Return the exception that the method fails with, if any. Raise on incompatible code."""
         assert turn.journal is not None
@@ -238,7 +238,7 @@ class VersionChoice:
         return _with_version(outcome, RunVersion(misfit=misfit))
 
 
-def _migrate(turn: Turn, runner: WorkflowRunner) -> Outcome:
+def _migrate(turn: Turn, runner: Runner) -> Outcome:
     """Migrate a run's actor, and defer the activation until the new state is stored.
 
     A migration may be nondeterministic, so replays must not repeat it.
@@ -252,7 +252,7 @@ def _migrate(turn: Turn, runner: WorkflowRunner) -> Outcome:
     return outcome._replace(run=RunUpdate(RUNNING, is_put_off=True))
 
 
-def _run_once(runner: WorkflowRunner, turn: Turn) -> Outcome:
+def _run_once(runner: Runner, turn: Turn) -> Outcome:
     """Run a plain turn with any version's runner.
 
     The actor is loaded for the turn and dropped afterward, because an actor in memory is tied to

@@ -13,8 +13,9 @@ stores it, unless the migrations had other effects (rule "one migrated copy").
 import inspect
 import pickle
 import threading
+from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
@@ -38,7 +39,12 @@ from paxos_ray.durable.states.state_buffers import Buffers
 from paxos_ray.durable.states.state_pickling import state_digest
 from paxos_ray.durable.states.state_splitting import Packed
 from paxos_ray.durable.states.writers import Writers
-from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, ItemsPage, PageRequest
+from paxos_ray.machines.actors.schema.item_rows import (
+    ITEM_BYTES,
+    ItemsPage,
+    PageRequest,
+    StoredItem,
+)
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import (
     MigrationFailed,
@@ -355,8 +361,6 @@ class ActorMigration:
 
         def read(request: PageRequest) -> ItemsPage:
             page = runner.read_items(turn, request)
-            from paxos_ray.durable.runtime.replay.checked_replay import with_changes
-
             return with_changes(page, request.collection, pending.outcome)
 
         instance.collections.reader = read
@@ -428,3 +432,23 @@ class ActorMigration:
         )
         source = self._stored, turn.actor.version
         return Migrated(source, pages, outcome, have_effects, item_digest(outcome, items))
+
+
+def with_changes(page: ItemsPage, collection: int, outcome: Outcome) -> ItemsPage:
+    """Return a stored collection page with the outcome's changes applied."""
+    items = dict(zip(page.keys, page.items, strict=True))
+    for changes in outcome.items:
+        if changes.collection == collection:
+            for start, end in changes.removed:
+                for key in page.keys[_between(page.keys, start, end)]:
+                    items.pop(key, None)
+            part = _between(changes.keys, page.start, page.end)
+            for key, packed in zip(changes.keys[part], changes.items[part], strict=True):
+                items[key] = StoredItem(outcome.version, packed)
+    keys = sorted(items)
+    return page._replace(keys=keys, items=[items[key] for key in keys])
+
+
+def _between(keys: Sequence[str], start: str, end: str) -> slice:
+    """Return the slice of sorted keys from `start` (inclusive) to `end` (exclusive)."""
+    return slice(bisect_left(keys, start), bisect_left(keys, end))

@@ -21,12 +21,9 @@ from paxos_ray.durable.host.turns.turn_results import NOT_BEGUN, Outcome, RunCop
 from paxos_ray.durable.runtime.import_waits import ImportPending
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard
 from paxos_ray.durable.runtime.observability.log_records import muted
-from paxos_ray.durable.runtime.replay.checked_replay import (
-    CheckedReplay,
-    after_migration,
-    with_changes,
-)
+from paxos_ray.durable.runtime.replay.checked_replay import CheckedReplay, after_migration
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.state.actor_loading import with_changes
 from paxos_ray.durable.runtime.workers import timeout_suspended
 from paxos_ray.durable.states.state_buffers import stored_state
 from paxos_ray.durable.states.state_copies import StateCopier, copy_limit
