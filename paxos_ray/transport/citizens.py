@@ -14,9 +14,9 @@ from weakref import WeakValueDictionary
 from paxos_ray.client.interfaces import CallFailed, ProcessLost
 from paxos_ray.lines.errors import LineLost
 from paxos_ray.lines.line import Line
-from paxos_ray.retry import Backoff, spawn
+from paxos_ray.retry import spawn
 from paxos_ray.transport.line_rpc import ASK_CITIZEN, Done, send_echo
-from paxos_ray.transport.peer import LinePolicy, Peer, try_connect
+from paxos_ray.transport.peer import Peer, try_connect
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.reports import Introduction, LineAddress
 from paxos_ray.wire.signing import Credentials
@@ -72,10 +72,38 @@ class CitizenPeer(Peer):
         return introduction.line
 
     async def _keep_line_while_used(self) -> None:
-        policy = _OnDemandPolicy(self, self._called)
-        await self.keep_line(policy)
-        if policy.accepts_lines:
-            self._line_task = None  # the next call opens another
+        """Keep a line open while it is healthy and in use. Every call sets `_called`."""
+        while self._called.is_set():
+            self._called.clear()
+            line = None
+            with contextlib.suppress(Exception):  # the citizen has exited or is unreachable
+                address = await self.find_line()
+                if address is None:
+                    return  # it accepts no lines, so later calls must not start another task
+                line = await try_connect(address)
+            if line is None:
+                await asyncio.sleep(RECONNECT_DELAY_S)
+                continue
+            with self.using(line):
+                await self._supervise(line)
+            self._called.clear()
+        self._line_task = None  # the next call opens another
+
+    async def _supervise(self, line: Line) -> None:
+        """Return when the line is closed, unresponsive or no longer used."""
+        line.closed.add_done_callback(lambda _: self._called.set())
+        while not line.closed.done():
+            self._called.clear()
+            try:
+                async with asyncio.timeout(IDLE_TIMEOUT_S):
+                    await self._called.wait()
+            except TimeoutError:
+                return
+            await asyncio.wait((line.closed,), timeout=ECHO_AFTER_S)
+            while line.busy:
+                if line.silent_s >= ECHO_AFTER_S and not await _echoes(line):
+                    return
+                await asyncio.wait((line.closed,), timeout=ECHO_AFTER_S)
 
 
 class HostPeer(CitizenPeer):
@@ -97,53 +125,6 @@ class HostPeer(CitizenPeer):
             super().close()
             self._called.set()
             self._line_task = spawn(self._keep_line_while_used())
-
-
-class _OnDemandPolicy(LinePolicy):
-    """Keeps a line open while it is healthy and in use. Every call sets `called`."""
-
-    def __init__(self, citizen: CitizenPeer, called: asyncio.Event) -> None:
-        super().__init__(Backoff(RECONNECT_DELAY_S, RECONNECT_DELAY_S))
-        self.accepts_lines = True
-        self._citizen = citizen
-        self._called = called
-
-    @override
-    def wanted(self) -> bool:
-        return self.accepts_lines and self._called.is_set()
-
-    @override
-    async def connect(self) -> Line | None:
-        self._called.clear()
-        try:
-            address = await self._citizen.find_line()
-        except Exception:  # noqa: BLE001 - the citizen has exited or is unreachable
-            return None
-        if address is None:
-            self.accepts_lines = False
-            return None
-        return await try_connect(address)
-
-    @override
-    async def supervise(self, line: Line) -> None:
-        """Return when the line is closed, unresponsive or no longer used."""
-        line.closed.add_done_callback(lambda _: self._called.set())
-        while not line.closed.done():
-            self._called.clear()
-            try:
-                async with asyncio.timeout(IDLE_TIMEOUT_S):
-                    await self._called.wait()
-            except TimeoutError:
-                return
-            await asyncio.wait((line.closed,), timeout=ECHO_AFTER_S)
-            while line.busy:
-                if line.silent_s >= ECHO_AFTER_S and not await _echoes(line):
-                    return
-                await asyncio.wait((line.closed,), timeout=ECHO_AFTER_S)
-
-    @override
-    async def on_closed(self, line: Line) -> None:
-        self._called.clear()
 
 
 async def _echoes(line: Line) -> bool:

@@ -16,7 +16,7 @@ import time
 import weakref
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import CallFailed
@@ -24,7 +24,7 @@ from paxos_ray.lines.errors import LineLost
 from paxos_ray.lines.line import Line
 from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.line_rpc import call_by_line
-from paxos_ray.transport.peer import Peer, try_connect
+from paxos_ray.transport.peer import Peer, PendingRequest, try_connect
 from paxos_ray.wire.requests import PART_INTERVAL_S, PART_REQUESTS, READ_PART, Request
 
 MAX_LINES: Final = 3
@@ -39,11 +39,8 @@ A donor keeps a snapshot stream for twice as long, so the rest can still be fetc
 _INTRODUCTION_TIMEOUT_S: Final = 5.0
 
 
-class Answer[A](Protocol):
-    """A request in progress."""
-
-    def get(self, timeout: float | None = None) -> A:
-        """Wait for the response. Raises `CallFailed`, or any error from the request's handler."""
+type Answer[A] = PendingRequest[A] | _AnswerByLine[A]
+"""A request in progress."""
 
 
 class PartCalls:
@@ -114,23 +111,19 @@ class _AnswerByLine[A]:
         shared_loop().call_soon_threadsafe(call_by_line, *arguments)
 
     def get(self, timeout: float | None = None) -> A:
-        """Wait for the response. See `Answer.get`.
+        """Wait for the response. Raises `CallFailed`, or any error from the request's handler.
 
         If none arrives over the line, closes it and retries through Ray with the full `timeout`.
         """
-        with suppress(LineLost):
-            return self._await_line(timeout)
-        return self._donor.request(self._request).get(timeout)
-
-    def _await_line(self, timeout: float | None) -> A:
         limit_s = LINE_TIMEOUT_S if timeout is None else min(timeout, LINE_TIMEOUT_S)
-        try:
-            return ray_shutdown.wait(self._future, limit_s)
-        except TimeoutError:
-            if self._future.done():  # the donor raised this error, or has just responded
-                return self._future.result()
-            _close(self._line)
-            raise LineLost("the line did not respond") from None
+        with suppress(LineLost):
+            try:
+                return ray_shutdown.wait(self._future, limit_s)
+            except TimeoutError:
+                if self._future.done():  # the donor raised this error, or has just responded
+                    return self._future.result()
+                _close(self._line)
+        return self._donor.request(self._request).get(timeout)
 
 
 def _close(line: Line) -> None:

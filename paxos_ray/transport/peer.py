@@ -1,17 +1,14 @@
 """The single way to call an island's actor: over a line if possible, otherwise through Ray.
 
-A `Peer` owns its line. `Peer.keep_line` is the loop that reopens a lost line, and a `LinePolicy`
-supplies the parts that differ between callers:
+Each kind of caller opens and reopens the line in its own way, and passes it to `Peer.using`:
 
 - Client to coordinator and deputy: `relay_lines`.
 - Client to citizen: `citizens`.
 - Relay to citizen: `coordinator.relaying.lines`.
 """
 
-import asyncio
 import contextlib
-from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Iterator
 from concurrent.futures import Future, InvalidStateError
 from functools import partial
 from types import SimpleNamespace
@@ -22,7 +19,7 @@ from ray.exceptions import RayError
 
 from paxos_ray.client.interfaces import NoAnswer
 from paxos_ray.lines.line import Line, connect
-from paxos_ray.retry import Backoff, spawn
+from paxos_ray.retry import spawn
 from paxos_ray.transport import ray_client, ray_shutdown
 from paxos_ray.transport.line_rpc import Done, call_by_line
 from paxos_ray.transport.ray_calls import call_ray
@@ -52,7 +49,7 @@ class Peer:
         self.version = BASELINE_VERSION
         """The highest message version that both sides are known to support."""
         self.line: Line | None = None
-        """The open line, if any. See `keep_line`."""
+        """The open line, if any. See `using`."""
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
@@ -66,6 +63,13 @@ class Peer:
         """Call a method through Ray. May raise `RayNotInitialised`."""
         signed = pack(self.credentials, method, arguments, self.version)
         return PendingCall(call_ray(remote, signed), self, method)
+
+    def call_with(self, method: str, arguments: tuple[Any, ...], *unsigned: Any) -> PendingCall:
+        """Call a method through Ray, which must see the object references in `unsigned`."""
+        signed = pack(self.credentials, method, arguments)
+        return PendingCall(
+            call_ray(getattr(self, method).unsigned, signed, *unsigned), self, method
+        )
 
     def request[A](self, request: Request[A]) -> PendingRequest[A]:
         """Send a request from any thread. May raise `RayNotInitialised`."""
@@ -104,46 +108,15 @@ class Peer:
         reply = await call_ray(self.receive.unsigned, signed)
         return None if reply is None else bytes(self.credentials.verify("receive<", reply))
 
-    async def keep_line(self, policy: LinePolicy) -> None:
-        """Keep a line open while `policy` wants one. Cancelling this closes the line."""
-        while policy.wanted():
-            line = await policy.connect()
-            if line is None:
-                await asyncio.sleep(policy.backoff.next_s())
-                continue
-            policy.backoff.reset()
-            self.line = line
-            try:
-                await policy.supervise(line)
-            finally:
-                self.line = None
-                line.close()
-            await policy.on_closed(line)
-
-
-class LinePolicy(ABC):
-    """Decides when and where `Peer.keep_line` opens a line.
-
-    `backoff` determines the delay after a failed attempt.
-    """
-
-    def __init__(self, backoff: Backoff) -> None:
-        self.backoff = backoff
-
-    @abstractmethod
-    def wanted(self) -> bool:
-        """Return whether a line is still needed."""
-
-    @abstractmethod
-    async def connect(self) -> Line | None:
-        """Open a line, or return None if that is not currently possible."""
-
-    async def supervise(self, line: Line) -> None:
-        """Wait while the line is in use. It is closed when this returns."""
-        await line.closed
-
-    async def on_closed(self, line: Line) -> None:  # noqa: B027 - overriding is optional
-        """React to a closed line, before the next connection attempt."""
+    @contextlib.contextmanager
+    def using(self, line: Line) -> Iterator[None]:
+        """Send calls over `line` until the block ends, and then close it."""
+        self.line = line
+        try:
+            yield
+        finally:
+            self.line = None
+            line.close()
 
 
 async def try_connect(address: LineAddress) -> Line | None:

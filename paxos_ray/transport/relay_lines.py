@@ -8,8 +8,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-from typing import Any, override
+from typing import Any
 
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.core.position import Position
@@ -17,7 +16,7 @@ from paxos_ray.lines.line import Line
 from paxos_ray.retry import Backoff, spawn, within
 from paxos_ray.transport.failover import Failover
 from paxos_ray.transport.line_rpc import WATCH, call_by_line, send_echo
-from paxos_ray.transport.peer import LinePolicy, Peer, forward_outcome, try_connect
+from paxos_ray.transport.peer import Peer, forward_outcome, try_connect
 from paxos_ray.transport.probes import RelayNodeProbe
 from paxos_ray.transport.rpc import translate_error
 from paxos_ray.transport.worker_process import process_tree
@@ -110,10 +109,7 @@ class RelayLines:
                 await asyncio.sleep(POLL_INTERVAL_S)
                 continue
             try:
-                policy = _RelayLinePolicy(
-                    self, coordinator, _coordinator_report, backoff, on_closed
-                )
-                await coordinator.keep_line(policy)
+                await self._keep_line(coordinator, _coordinator_report, backoff, on_closed)
             except ProcessEnded:
                 ended = coordinator
 
@@ -132,12 +128,49 @@ class RelayLines:
                         await found.wait()
                 continue
             try:
-                await deputy.keep_line(
-                    _RelayLinePolicy(self, deputy, _deputy_report, backoff, on_closed)
-                )
+                await self._keep_line(deputy, _deputy_report, backoff, on_closed)
             except ProcessEnded:
                 self._failover().on_deputy_ended(deputy)
                 await asyncio.sleep(backoff.next_s())
+
+    async def _keep_line(
+        self,
+        relay: Peer,
+        ask_report: _AskReport,
+        backoff: Backoff,
+        on_closed: Callable[[Line], Awaitable[None]],
+    ) -> None:
+        """Keep a line open while `relay` is in use. Raises `ProcessEnded` if it has exited."""
+        while self._is_in_use(relay):
+            line = await self._connect(relay, ask_report)
+            if line is None:
+                await asyncio.sleep(backoff.next_s())
+                continue
+            backoff.reset()
+            with relay.using(line):
+                self.report_session(self.session)
+                await self.node_probe.measure(line)
+                # A replaced deputy may be silent.
+                while self._is_in_use(relay) and not line.closed.done():
+                    await asyncio.wait([line.closed], timeout=REPLACED_CHECK_INTERVAL_S)
+            await on_closed(line)
+
+    async def _connect(self, relay: Peer, ask_report: _AskReport) -> Line | None:
+        """Open a line. Fetches the address each time, since Ray may have restarted the relay."""
+        try:
+            report = await ask_report(relay)
+        except Exception as error:  # noqa: BLE001 - calls fall back to Ray
+            if isinstance(translated := translate_error(error), ProcessEnded):
+                raise translated from None
+            return None
+        line = None if report.line is None else await try_connect(report.line)
+        self.first_attempt.set()
+        return line
+
+    def _is_in_use(self, relay: Peer) -> bool:
+        """Return whether `relay` is still the client's coordinator or deputy."""
+        failover = self._failover()
+        return self._connected() and relay in (failover.coordinator, *failover.deputies.values())
 
     def report_session(self, session: Position | None) -> None:
         """Have the current relay, and no other, watch this session. See `DeadClients`."""
@@ -170,11 +203,6 @@ class RelayLines:
             return False
         spawn(call_later())
         return True
-
-    def in_use(self, relay: Peer) -> bool:
-        """Return whether `relay` is still the client's coordinator or deputy."""
-        failover = self._failover()
-        return self._connected() and relay in (failover.coordinator, *failover.deputies.values())
 
     def check(self, silent_s: float) -> None:
         """Check the current relay's line and the coordinator's node if calls are stalled.
@@ -219,45 +247,3 @@ def _check_line(relay: Peer, ask_report: _AskReport) -> None:
             asyncio.get_running_loop().call_later(ECHO_GRACE_S, close_if_broken, report)
 
     spawn(forward_outcome(ask_report(relay), done))
-
-
-@dataclass
-class _RelayLinePolicy(LinePolicy):
-    """Keeps a line open while its relay is in use.
-
-    Fetches the address through Ray for every connection, since Ray may have restarted the relay.
-    `connect` raises `ProcessEnded` if the relay has exited permanently.
-    """
-
-    lines: RelayLines
-    relay: Peer
-    ask_report: _AskReport
-    backoff: Backoff
-    after_close: Callable[[Line], Awaitable[None]]
-
-    @override
-    def wanted(self) -> bool:
-        return self.lines.in_use(self.relay)
-
-    @override
-    async def connect(self) -> Line | None:
-        try:
-            report = await self.ask_report(self.relay)
-        except Exception as error:  # noqa: BLE001 - calls fall back to Ray
-            if isinstance(translated := translate_error(error), ProcessEnded):
-                raise translated from None
-            return None
-        line = None if report.line is None else await try_connect(report.line)
-        self.lines.first_attempt.set()
-        return line
-
-    @override
-    async def supervise(self, line: Line) -> None:
-        self.lines.report_session(self.lines.session)
-        await self.lines.node_probe.measure(line)
-        while self.wanted() and not line.closed.done():  # a replaced deputy may be silent
-            await asyncio.wait([line.closed], timeout=REPLACED_CHECK_INTERVAL_S)
-
-    @override
-    async def on_closed(self, line: Line) -> None:
-        await self.after_close(line)

@@ -11,11 +11,10 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple, override
+from typing import Any, NamedTuple
 
 import ray
 from ray.exceptions import RayError
-from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray.client.interfaces import ProcessLost
 from paxos_ray.coordinator.relaying.failure_detector import error_of
@@ -23,15 +22,16 @@ from paxos_ray.coordinator.relaying.failure_handler import FailureHandler
 from paxos_ray.coordinator.relaying.leader_queue import ResultCallback, ResultSink
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.core.position import Position
-from paxos_ray.lines.line import Line, connect
+from paxos_ray.lines.line import connect
 from paxos_ray.lines.server import LineServer, Respond, ServedLine
 from paxos_ray.machines.operations import encode_close
-from paxos_ray.retry import Backoff, Deadline, spawn
+from paxos_ray.retry import Backoff, Deadline, spawn, within
 from paxos_ray.system.logs import log
 from paxos_ray.transport.line_rpc import ASK_CITIZEN, WATCH, line_methods
-from paxos_ray.transport.peer import CONNECT_TIMEOUT_S, LinePolicy, Peer
+from paxos_ray.transport.peer import CONNECT_TIMEOUT_S, Peer
 from paxos_ray.transport.process_exits import ProcessTree, await_exits
 from paxos_ray.transport.ray_calls import as_remote, call_ray
+from paxos_ray.transport.scheduling import pinned_to
 from paxos_ray.wire import messages
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.reports import LineAddress
@@ -66,7 +66,7 @@ class DeadClients:
     itself, but it means that nothing has to poll. Whenever the check fails or the relay restarts,
     the session simply expires.
 
-    Watches the workers that have a line to this relay. For `submit`, see `Router.submit`.
+    For `submit`, see `Router.submit`.
     """
 
     def __init__(self, submit: Callable[[str, bytes, ResultSink], None]) -> None:
@@ -118,12 +118,10 @@ async def _await_exits_on(node: str, trees: list[tuple[Any, ...]]) -> list[bool]
 
 
 async def _await_exits_in_task(node: str, trees: list[tuple[Any, ...]]) -> list[bool]:
-    on_node = NodeAffinitySchedulingStrategy(node, soft=False)
-    task = as_remote(await_exits).options(num_cpus=0, max_retries=0, scheduling_strategy=on_node)
+    task = as_remote(await_exits).options(num_cpus=0, max_retries=0, **pinned_to(node))
     reference = await asyncio.to_thread(call_ray, task.remote, trees)  # it may need Ray's head node
     try:
-        async with asyncio.timeout(TASK_TIMEOUT_S):
-            exits: list[bool] = await reference
+        exits: list[bool] = await within(reference, TASK_TIMEOUT_S)
     except TimeoutError:
         call_ray(ray.cancel, reference)
         raise
@@ -135,39 +133,23 @@ async def keep_line(member: Member, address: LineAddress, failures: FailureHandl
 
     Suspects the citizen if its port refuses a reconnection.
     """
-    await member.citizen.keep_line(_CitizenLinePolicy(member, address, failures))
-
-
-class _CitizenLinePolicy(LinePolicy):
-    def __init__(self, member: Member, address: LineAddress, failures: FailureHandler) -> None:
-        super().__init__(Backoff(RECONNECT_DELAY_S, MAX_RECONNECT_DELAY_S))
-        self._member = member
-        self._address = address
-        self._failures = failures
-        self._was_open = False  # whether the last attempt succeeded
-
-    @override
-    def wanted(self) -> bool:
-        return not (self._member.dead or self._member.stopped)
-
-    @override
-    async def connect(self) -> Line | None:
-        member = self._member
-        if self.backoff.failures:
-            self._address = await _current_line_address(member) or self._address
-            if not self.wanted():
-                return None
-        was_open, self._was_open = self._was_open, False
+    backoff, was_open = Backoff(RECONNECT_DELAY_S, MAX_RECONNECT_DELAY_S), False
+    while not (member.dead or member.stopped):
         try:
-            line = await connect(self._address, CONNECT_TIMEOUT_S)
+            line = await connect(address, CONNECT_TIMEOUT_S)
         except OSError as error:
             log.debug("cannot open a line to citizen %s: %s", member.id, error)
             if was_open and isinstance(error, ConnectionRefusedError) and member.able:
                 probe = asyncio.ensure_future(_probe_later(member))
-                self._failures.suspect(member, probe, "its connection was closed")
-            return None
-        self._was_open = True
-        return line
+                failures.suspect(member, probe, "its connection was closed")
+            was_open = False
+            await asyncio.sleep(backoff.next_s())
+            address = await _current_line_address(member) or address
+        else:
+            was_open = True
+            backoff.reset()
+            with member.citizen.using(line):
+                await line.closed
 
 
 async def _probe_later(member: Member) -> Exception | None:
@@ -180,7 +162,7 @@ async def _current_line_address(member: Member) -> LineAddress | None:
 
     Returns None if the citizen cannot restart or does not respond.
     """
-    if not member.stored:
+    if not member.stored or member.dead or member.stopped:
         return None
     with contextlib.suppress(RayError, NotAdmitted, TimeoutError):
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
