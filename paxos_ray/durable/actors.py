@@ -1,6 +1,6 @@
 """`Actors`, the handle for a group of durable actors."""
 
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from concurrent.futures import Future, wait
 from datetime import date
@@ -42,12 +42,12 @@ from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, bounds_of, de
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
 from paxos_ray.machines.actors.schema.rows import DeadMail, Plain, parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import FINAL, STATES, RunState
-from paxos_ray.machines.actors.schema.search_rows import RunFilter
 from paxos_ray.machines.actors.schema.step_rows import ERASED, AttemptRecord
 from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.errors import CircularCall, InvalidClass, WrongRunState, island_held
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, seconds, text
+from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline
 from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument, Superseded, TimedOut
@@ -580,21 +580,8 @@ class Actors[T](Messages):
         there are many such runs, the search takes many short queries. The same is true if each
         filter matches many runs but few runs match them all.
         """
-        from paxos_ray.durable.workflows.client import search
-
-        wanted = search.checked_filter(
-            state,
-            tenant=tenant,
-            tags=tags,
-            key=key,
-            method=method,
-            since=since,
-            until=until,
-            id=id,
-            ended_since=ended_since,
-            ended_until=ended_until,
-        )
-        return finish(self._runs(Blocking(self._client), wanted, after, limit, timeout_s))
+        filters = state, tenant, tags, key, method, since, until, id, ended_since, ended_until
+        return finish(self._runs(Blocking(self._client), filters, after, limit, timeout_s))
 
     async def runs_async(
         self,
@@ -614,27 +601,15 @@ class Actors[T](Messages):
         timeout_s: Duration = TIMEOUT_S,
     ) -> "list[RunStatus]":
         """Async version of `runs`."""
-        from paxos_ray.durable.workflows.client import search
-
-        wanted = search.checked_filter(
-            state,
-            tenant=tenant,
-            tags=tags,
-            key=key,
-            method=method,
-            since=since,
-            until=until,
-            id=id,
-            ended_since=ended_since,
-            ended_until=ended_until,
-        )
-        return await self._runs(awaiting(self._client), wanted, after, limit, timeout_s)
+        filters = state, tenant, tags, key, method, since, until, id, ended_since, ended_until
+        return await self._runs(awaiting(self._client), filters, after, limit, timeout_s)
 
     async def _runs(
-        self, waiter: Waiter, wanted: RunFilter, after: object, limit: int, timeout_s: Duration
+        self, waiter: Waiter, filters: Fields, after: object, limit: int, timeout_s: Duration
     ) -> "list[RunStatus]":
         from paxos_ray.durable.workflows.client import search
 
+        wanted = search.checked_filter(*filters)
         before = maxsize
         if after is not None:
             before = integer("after", getattr(after, "number", after), 1)
@@ -707,17 +682,21 @@ class Actors[T](Messages):
                 raise WrongRunState(f"{runs!r} cannot be moved: it is {status.state}")
             chosen = [] if status.version in (None, current) else [status]
         elif version != current:
-            chosen = (run for run in self._unfinished_runs() if run.version == version)
+            pages = self._run_pages([state for state in STATES if state not in FINAL], PAGE_KEYS)
+            chosen = (run for page in pages for run in page if run.version == version)
         from paxos_ray.durable.workflows.moves import move
 
         with display(f"runs of {self.name!r}", progress) as show:
             return move(Blocking(self._client), self.name, chosen, deadline, show)
 
-    def _unfinished_runs(self) -> Iterator[RunStatus]:
-        states = [state for state in STATES if state not in FINAL]
+    def _run_pages(self, states: Collection[RunState], size: int) -> Iterator[list[RunStatus]]:
+        """Yield the runs in these states, page by page.
+
+        Runs keep their numbers, so one that moves between the states meanwhile is not missed.
+        """
         last = None
-        while page := self.runs(states, after=last, limit=PAGE_KEYS):
-            yield from page
+        while page := self.runs(states, after=last, limit=size):
+            yield page
             last = page[-1]
 
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> ActorsStatus:

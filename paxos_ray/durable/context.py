@@ -1,7 +1,7 @@
 """The context that `paxos_ray.context()` returns in a durable actor method."""
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
 from math import ceil
@@ -673,10 +673,12 @@ class ActorContext(CallingContext):
 
             let_expire(grant, name)
 
-    def _awaited_actors(self) -> list[ActorName]:
+    def _awaited_actors(self, ignored: Container[Response[Any]] = ()) -> list[ActorName]:
         """Return the actors that the method's pending calls and awaited runs need. Thread-safe."""
         calls = self._calls.copy().items()
-        called = [target for response, target in calls if target and not response.done()]
+        called = [
+            target for call, target in calls if target and not call.done() and call not in ignored
+        ]
         return [*called, *self._waits.copy().values()]
 
     def _set_timer(

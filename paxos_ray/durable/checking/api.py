@@ -1,6 +1,6 @@
 """`check_runs` and its result types."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -227,7 +227,7 @@ class Checker:
         counts = self._ask(Store.summary).get("runs", {})
         total = sum(counts.get(state, 0) for state in _OPEN)
         with display(f"runs of {self._actors.name!r}", progress) as show:
-            for page in self._pages() if total else ():
+            for page in self._actors._run_pages(_OPEN, _PAGE_RUNS) if total else ():  # noqa: SLF001
                 for run in self._stored.read(page):
                     self.check_run(run)
                     found = len(result.problems)
@@ -262,16 +262,6 @@ class Checker:
     def _is_withdrawn(self, call: StoredCall) -> bool:
         read_items = partial(self._stored.items_of, call.key)
         return self._dry_runs.withdraws_timer(call, self._stored.actor(call.key), read_items)
-
-    def _pages(self) -> Iterator[list[RunStatus]]:
-        """Yield the open runs page by page.
-
-        Runs keep their numbers, so one that changes state in the meantime is not missed.
-        """
-        last = None
-        while page := self._actors.runs(_OPEN, after=last, limit=_PAGE_RUNS):
-            yield page
-            last = page[-1]
 
     def check_run(self, run: StoredRun) -> None:
         """Replay one run and add the outcome to the result."""

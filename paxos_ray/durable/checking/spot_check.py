@@ -85,7 +85,6 @@ def spot_check(client: Client, group: str, deployment: Deployed, has_older_runs:
     Raises:
         TimedOut: A replay did not finish in time.
         InvalidClass: A workflow was about to cause a side effect outside a step.
-
     """
     actors: Actors[Any] = Actors(client, group)
     ask = actors._ask  # noqa: SLF001 - internal to this package
@@ -114,7 +113,8 @@ def _sample(actors: Actors[Any], version: int) -> list[RunStatus]:
     workflows and points as possible.
     """
     workflows: dict[str, dict[tuple[int | None, int], list[RunStatus]]] = {}
-    for run in islice(_waiting_runs(actors), MAX_LISTED_RUNS):
+    pages = actors._run_pages(["waiting"], _PAGE_RUNS)  # noqa: SLF001 - internal to this package
+    for run in islice(chain.from_iterable(pages), MAX_LISTED_RUNS):
         if run.version != version and not run.is_pinned:
             points = workflows.setdefault(run.method, {})
             similar = points.setdefault((run.version, run.steps), [])
@@ -125,13 +125,6 @@ def _sample(actors: Actors[Any], version: int) -> list[RunStatus]:
 
 def _interleave(lists: Iterable[Iterable[RunStatus]]) -> Iterator[RunStatus]:
     return filter(None, chain.from_iterable(zip_longest(*lists)))
-
-
-def _waiting_runs(actors: Actors[Any]) -> Iterator[RunStatus]:
-    last = None
-    while page := actors.runs("waiting", after=last, limit=_PAGE_RUNS):
-        yield from page
-        last = page[-1]
 
 
 def _warn_about_runs(group: str, result: RunCheck) -> None:

@@ -7,7 +7,6 @@ others are deleted.
 
 # ruff: noqa: SLF001 - collections hide these members from users
 
-# ruff: noqa: SLF001 - collections hide these members from users
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from functools import partial

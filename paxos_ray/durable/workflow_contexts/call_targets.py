@@ -62,10 +62,8 @@ class NumberedCall:
 class StepNumbers:
     """Numbers the equal calls of a step's attempt, across its checkpoints.
 
-    Numbers an attempt's equal calls, and reuses the numbers of those that had no effect.
-
-    A refused call leaves its key unused. If the next equal call had another number, a rerun would
-    apply the first call, which may now succeed, and would then not know about the second.
+    A refused call leaves its key unused, so the next equal call reuses its number. Otherwise, a
+    rerun would apply the first call, which may now succeed, and would not know about the second.
 
     `counts` has the highest number for each subject. Use an instance from one thread at a time.
     """
@@ -198,9 +196,7 @@ class DeletedTargets:
     A rerun deletes an actor again, because a deletion has no key, so it must repeat the calls to
     that actor that follow. And if an attempt adds a map key or a set member and later removes it, a
     rerun needs it again. The attempt notes the call that added it, and the rerun repeats everything
-    on it.
-
-    The actors and map keys whose calls one attempt must not skip. Thread-safe.
+    on it. Thread-safe.
     """
 
     def __init__(self, records: StepRecords, is_repeat: bool) -> None:

@@ -5,6 +5,7 @@ import threading
 from collections.abc import Callable, Iterable, Mapping
 from copy import deepcopy
 from dataclasses import dataclass, field
+from functools import cache
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.response import Response
@@ -17,6 +18,9 @@ from paxos_ray.machines.actors.schema.erasure_rows import is_hashed
 from paxos_ray.machines.standard.roles import Effect
 
 type MakeKey = Callable[[KeyName], IdempotencyKey]
+
+type HeldKeys = Callable[[str], set[KeyName]]
+"""Returns a step's keys for an object or group on its own island. May block."""
 
 # The end of a key. See `KeyName` and `with_holder`.
 _ID: Final = re.compile(r"(?:\0 round (?P<round>\d+) )?(?P<id>[0-9a-f]{32})(?:\0 step \w+)?\Z")
@@ -51,18 +55,9 @@ def ids_of(call_id: str, counts: Mapping[str, int]) -> set[str]:
     }
 
 
-class HeldKeys:
-    """The keys of a step's earlier attempts, which are read once for each object or group."""
-
-    def __init__(self, records: StepRecords) -> None:
-        self._records = records
-        self._by_object: dict[str, set[KeyName]] = {}
-
-    def on(self, name: str) -> set[KeyName]:
-        """Return the keys for an object or group on the step's own island. May block."""
-        if name not in self._by_object:
-            self._by_object.setdefault(name, set(map(name_in_key, self._records.keys_on(name))))
-        return self._by_object[name]
+def held_keys(records: StepRecords) -> HeldKeys:
+    """Return a function that reads the keys of a step's earlier attempts, once for each name."""
+    return cache(lambda name: set(map(name_in_key, records.keys_on(name))))
 
 
 class EarlierCalls:
@@ -70,9 +65,7 @@ class EarlierCalls:
 
     An ID is derived from the call's digest, which had several forms (see `CallForms`). The island
     lists the keys and runs that the step holds, so a repeated call takes whichever of its IDs is
-    among them.
-
-    The calls of earlier attempts, given the `(object, key)` pairs that the step holds.
+    among them. `held` has them as `(object, key)` pairs.
     """
 
     def __init__(self, call_id: str, held: Iterable[tuple[str, str]]) -> None:
@@ -125,9 +118,8 @@ class RepeatedClears:
     Usually, the difference is certain only when the attempt ends. But if its first call after
     `clear` adds a batch, and that batch is new, the round starts before anyone sees both batches.
 
-    Follows the calls that a step makes to its own island when it runs again. Thread-safe.
-
-    `counts` has the attempt's number of calls by digest, and `call_id` is the step's.
+    Only calls to the step's own island are followed. `counts` has the attempt's number of calls by
+    digest, and `call_id` is the step's. Thread-safe.
     """
 
     def __init__(self, held: HeldKeys, call_id: str, counts: dict[str, int]) -> None:
@@ -160,7 +152,7 @@ class RepeatedClears:
             return KeyName(id.id, self._rounds.get(name, 0))
 
     def _begin(self, name: str, clear_id: str) -> None:
-        held = self._held.on(name)
+        held = self._held(name)
         rounds = [key.round for key in held if key.id == clear_id]
         round = self._rounds[name] = max([self._rounds.get(name, 0), *rounds])
         if round in rounds:
@@ -181,7 +173,7 @@ class RepeatedClears:
 
     def _repeat(self, name: str, make_key: MakeKey) -> None:
         refill = self.refills[name]
-        round = 1 + max(self._rounds[name], *(key.round for key in self._held.on(name)))
+        round = 1 + max(self._rounds[name], *(key.round for key in self._held(name)))
         responses = [
             _send(call, make_key(KeyName(id.id, round)))
             for call, id in refill.calls

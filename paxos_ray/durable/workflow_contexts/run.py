@@ -18,6 +18,7 @@ from typing import Any, NoReturn
 from uuid import UUID
 
 from paxos_ray.client.home import IslandId
+from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.durable.calling.context_base import id_of_call, with_run_id
 from paxos_ray.durable.calling.large_values import check_size
 from paxos_ray.durable.context import ActorGroup
@@ -27,8 +28,8 @@ from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.data.values import pack_arguments
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
-from paxos_ray.durable.workflow_contexts.draft import Draft
 from paxos_ray.durable.workflow_contexts.request import RunRequest
+from paxos_ray.durable.workflows.activation.reaction import Replacement
 from paxos_ray.durable.workflows.execution import ContinueAsNew, Execution
 from paxos_ray.durable.workflows.journal import (
     EMITTED,
@@ -37,6 +38,7 @@ from paxos_ray.durable.workflows.journal import (
 from paxos_ray.durable.workflows.loop import InlineExecutor
 from paxos_ray.durable.workflows.replay.step_identity import Seen, digest_of
 from paxos_ray.durable.workflows.run import noting_runs
+from paxos_ray.durable.workflows.steps import Step
 from paxos_ray.handles.sending import Call, Message
 from paxos_ray.machines.actors.calls import recipient_of
 from paxos_ray.machines.errors import (
@@ -47,6 +49,70 @@ from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.values.checks import text
 from paxos_ray.machines.values.limits import within_name_limit
 from paxos_ray.released_names import keep_names
+
+
+class Draft:
+    """The retractable output of the steps in a `RunContext.draft` block.
+
+    A step may stream output, such as a model's response, that the method later rejects. Followers
+    have read it by then, so it cannot be deleted. Instead, a `Replacement` tells them to discard a
+    step's output and gives them other values in its place.
+    """
+
+    def __init__(self, group: ActorGroup, execution: Execution, steps: list[Step]) -> None:
+        self._group = group
+        self._execution = execution
+        self._steps = steps
+        self._number = execution.drafts.opened  # identifies a draft that has no steps
+        self._has_replaced = False
+
+    @property
+    def has_output(self) -> bool:
+        """Whether followers have output from the draft's steps that has not been replaced."""
+        return not self._has_replaced and any(
+            map(self._execution.drafts.has_own_output, self._steps)
+        )
+
+    def replace(self, *values: Any) -> None:
+        """Reset the output of the draft's steps and emit new values in its place.
+
+        Args:
+            *values: The values to emit.
+
+        Raises:
+            InvalidArgument: One of the steps is detached or has not finished.
+            InvalidArguments: A value cannot be pickled.
+            TooLarge: The values are too large.
+        """
+        execution = self._execution
+        execution.check_loop()
+        for step in self._steps:
+            if step.options.detached or not step.future.done():
+                why = "is detached" if step.options.detached else "has not ended"
+                raise InvalidArgument(
+                    f"cannot replace the output of the step {step.target.name}, which {why}"
+                )
+        payloads = tuple(self._group.pack_arguments("emit", (value,)) for value in values)
+        for replacement in self._replacements(payloads):
+            # What followers have seen is known only as of the last commit. Once this draft has sent
+            # one replacement, it therefore sends all later ones, and the commit drops any that are
+            # redundant.
+            if self._has_replaced or execution.drafts.is_needed(replacement):
+                execution.replace_output(replacement)
+                self._has_replaced = True
+
+    def _replacements(self, payloads: tuple[bytes, ...]) -> list[Replacement]:
+        """Return one replacement per step, with the new values in the last one.
+
+        If the draft has no steps, the values become the method's own output.
+        """
+        if not self._steps:
+            return [Replacement(str(self._number), 0, payloads, is_for_method=True)]
+        last = self._steps[-1]
+        return [
+            Replacement(step.key, step.begun, payloads if step is last else ())
+            for step in self._steps
+        ]
 
 
 class RunContext(ContextOfRun):
@@ -232,19 +298,16 @@ class RunContext(ContextOfRun):
         if self._deletes_actor:
             raise NoContext("a run that deletes its actor cannot continue as new")
         method = self._invocation.method
-        self._check_arguments(method, args, kwargs)
+        try:
+            signature_of(self._group.functions[method]).bind(None, *args, **kwargs)
+        except TypeError as error:
+            raise InvalidArguments(f"continue_as_new for {method}: {error}") from None
         client = self._group.island._client  # noqa: SLF001 - same package
         children: set[str] = set()
         with noting_runs(children):
             arguments = pack_arguments(client, method, args, kwargs, may_be_large=True)
         check_size(f"the arguments of {method}", len(arguments))
         raise ContinueAsNew(arguments, children)
-
-    def _check_arguments(self, method: str, args: Any, kwargs: Any) -> None:
-        try:
-            signature_of(self._group.functions[method]).bind(None, *args, **kwargs)
-        except TypeError as error:
-            raise InvalidArguments(f"continue_as_new for {method}: {error}") from None
 
     def emit(self, value: Any) -> None:
         """Append a value to the run's output, which `Run.follow` reads.

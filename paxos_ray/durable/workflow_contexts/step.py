@@ -307,7 +307,9 @@ class StepContext(StepCalls):
         if not self._checkpoint:
             return None
         checkpoint = Checkpoint.unpack(self._checkpoint)
-        self._count_calls(checkpoint.calls or {})
+        with self._lock:  # the call counts distinguish otherwise equal calls
+            for subject, count in (checkpoint.calls or {}).items():
+                self._ids[subject] = max(count, self._ids.get(subject, 0))
         if is_first_read:
             if self._clears is not None:
                 self._clears.at_checkpoint(checkpoint.rounds or {})
@@ -391,12 +393,6 @@ class StepContext(StepCalls):
         if not self._attempt.is_detached:
             return packed
         return with_digest(packed, value_digest(code, value, payload))
-
-    def _count_calls(self, calls: dict[str, int]) -> None:
-        """Restore a checkpoint's call counts, which distinguish otherwise equal calls."""
-        with self._lock:
-            for subject, count in calls.items():
-                self._ids[subject] = max(count, self._ids.get(subject, 0))
 
     def _read_checkpoint(self) -> bytes:
         """Read the step's stored checkpoint (empty if none), or raise `TurnCancelled`."""

@@ -10,7 +10,6 @@ Hosts use them to detect actors that wait for each other, and to make an undo wa
 work.
 """
 
-import asyncio
 import threading
 from collections import ChainMap
 from collections.abc import Collection
@@ -18,6 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.client.home import HomeClientScope, IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import TaskOrigin
@@ -43,6 +43,7 @@ from paxos_ray.durable.workflow_contexts.earlier_calls import (
     HeldKeys,
     KeyName,
     RepeatedClears,
+    held_keys,
 )
 from paxos_ray.durable.workflow_contexts.handled_errors import handled_error
 from paxos_ray.durable.workflow_contexts.key_limit import (
@@ -158,7 +159,7 @@ class StepCalls(ContextOfRun, CallingStep):
             is_uninformed = (
                 attempt.is_abandoned if attempt.is_detached else attempt.actor.slot.forgotten
             )
-            if is_uninformed and _may_block() and self._is_fenced_in_store():
+            if is_uninformed and not in_event_loop() and self._is_fenced_in_store():
                 attempt.is_erased = True
         return attempt.is_erased
 
@@ -243,7 +244,7 @@ class StepCalls(ContextOfRun, CallingStep):
         may_be_doubled = self._key_limit().may_be_doubled(write)
         if is_within_limit and not may_be_doubled:
             return self._key_named(name, id.numbered), id
-        held = self._held.on(target) if is_own else {UNKNOWN}
+        held = self._held(target) if is_own else {UNKNOWN}
         if name in held:
             return self._key_named(name, id.numbered), id
         with self._lock:
@@ -285,7 +286,7 @@ class StepCalls(ContextOfRun, CallingStep):
     def _prepare_rerun(self) -> None:
         """Let an attempt other than the first compare its calls with those made before."""
         if self._has_notes:
-            self._held = HeldKeys(self._records)
+            self._held = held_keys(self._records)
             self._clears = RepeatedClears(self._held, self.call_id, self._ids)
 
     def _key_limit(self) -> KeyLimit:
@@ -296,17 +297,15 @@ class StepCalls(ContextOfRun, CallingStep):
 
     def _note_write(self, write: Write, id: CallId) -> None:
         with self._lock:
-            if self._undone is None:
-                self._undone = UndoneCalls(
-                    self._records, self._attempt.number, self._clears is not None
-                )
-            if self._refused is None:
-                self._refused = RefusedCalls(self._records, self._clears is not None)
-                self._deleted = DeletedTargets(self._records, self._clears is not None)
+            if self._undone is None or self._refused is None:
+                is_repeat = self._clears is not None
+                self._undone = UndoneCalls(self._records, self._attempt.number, is_repeat)
+                self._refused = RefusedCalls(self._records, is_repeat)
+                self._deleted = DeletedTargets(self._records, is_repeat)
             undone, refused = self._undone, self._refused
         noting = refused.note_earlier(id, write.target)
         noting = undone.add(write, id, handled_error(self._thread)) or noting
-        if noting is not None and _may_block():  # a call to an actor could overtake the note
+        if noting is not None and not in_event_loop():  # a call to an actor could overtake it
             with suppress(PaxosError):
                 noting.result(_NOTE_TIMEOUT_S)
 
@@ -344,9 +343,6 @@ class StepCalls(ContextOfRun, CallingStep):
     def _step_holder_on(self, island: IslandId) -> str:
         of_run = self._holder_on(island)
         return of_run + self._attempt.step.tag if of_run else ""
-
-    def _id_for(self, call: Call) -> str:
-        return self._identify(call).id
 
     def _id_for_run(self, call: Call, group: str) -> str:
         id, _, numbered = call_id = self._identify(call)
@@ -534,16 +530,4 @@ class StepCalls(ContextOfRun, CallingStep):
 
         Excludes the targets of queries. Thread-safe.
         """
-        calls = self._calls.copy().items()
-        changes = (each for each in calls if each[0] not in self._queries)
-        called = [target for response, target in changes if target and not response.done()]
-        return [*called, *self._waits.copy().values()]
-
-
-def _may_block() -> bool:
-    """Return whether the current thread has no running event loop."""
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return True
-    return False
+        return self._awaited_actors(ignored=self._queries)

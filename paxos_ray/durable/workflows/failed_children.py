@@ -18,12 +18,11 @@ from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.replay.history import History
-from paxos_ray.durable.workflows.reports import read_entries
+from paxos_ray.durable.workflows.reports import read_entries, read_record
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Change, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.holders import tag_of
-from paxos_ray.machines.actors.schema.rows import parser_of, plain_row
-from paxos_ray.machines.actors.schema.run_rows import RunRecord
+from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.wire.errors import PaxosError
 
@@ -154,6 +153,6 @@ async def _would_run_a_step(client: Client, run: RunName) -> bool:
     """Return whether retrying a failed run would do more than replay it."""
     ask = AsyncStoreReader(run.group, partial(ask_island, client))
     entries: list[Entry] = []
-    record = parser_of(RunRecord)(await ask(Store.run, run.key, run.id, False))
+    record = await read_record(ask, run.key, run.id)
     await read_entries(ask, record, entries.append)
     return not entries or await in_thread(lambda: History(map(Entry.pack, entries)).ends_with_error)

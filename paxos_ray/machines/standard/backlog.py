@@ -143,12 +143,9 @@ class Backlog:
 
     def list_dead(self, most: int, after: int) -> list[Fields]:
         """Return up to `most` dead messages with IDs above `after`, as plain `ListedLetter`s."""
-        letters = ((id, row.letter) for id, row in first(self._dead.items(after + 1), most))
         return [
-            tuple(
-                ListedLetter(id, dead.target, dead.method, dead.attempts, dead.error, dead.content)
-            )
-            for id, dead in letters
+            tuple(ListedLetter(id, row.target, row.method, row.attempts, *row.opaque))
+            for id, row in first(self._dead.items(after + 1), most)
         ]
 
     def take_dead(self, id: int | None) -> list[DeadLetter]:

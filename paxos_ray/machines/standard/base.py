@@ -297,9 +297,7 @@ class Declaration(NamedTuple):
 
 @lru_cache(maxsize=4_096)
 def declaration_of(method: str) -> Declaration:
-    """Return the declaration of an operation's method.
-
-    Looks up what a method declares, given the name that an operation uses for it.
+    """Return the declaration of a method, given the name that an operation uses for it.
 
     Handles' methods are pickled by value, also into stored state and for other releases. They must
     therefore not keep any of this in their attributes.

@@ -224,12 +224,8 @@ class Queue[V = Any](Jobs[V]):
 
     def snapshot(self) -> Any:
         """See `Jobs.snapshot`."""
-        optional: dict[str, Any] = {}
-        if self._requests:
-            optional["requests"] = self._requests.copy()
-        if self._kept:
-            optional["kept"] = self._kept.copy()
-        return {**super().snapshot(), **optional}
+        optional = {"requests": self._requests.copy(), "kept": self._kept.copy()}
+        return super().snapshot() | {name: part for name, part in optional.items() if part}
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""

@@ -20,6 +20,7 @@ from paxos_ray.machines.standard.base import (
 )
 from paxos_ray.machines.standard.leases import GONE, WAITING, LeasedObject
 from paxos_ray.machines.standard.method_spec import change, query
+from paxos_ray.machines.standard.offers import earliest
 from paxos_ray.machines.standard.roles import Ends
 from paxos_ray.machines.values.argument_kinds import (
     FLAG,
@@ -216,7 +217,7 @@ class Items[V = Any](LeasedObject):
             NotHeld: The delivery has ended or belongs to another session.
         """
         self._mine(context, delivery)
-        self._return(context, delivery)
+        self._put_back(context, *self._end_delivery(delivery), due=None)
         self.serve(context)
 
     @change(roles.RENEW, delivery=NATURAL, lease_ms=maybe(POSITIVE))
@@ -359,11 +360,9 @@ class Items[V = Any](LeasedObject):
 
     def due(self) -> int | None:
         """Return the stamp at which a lease next expires or an item becomes ready, or None."""
-        due = super().due()
         if not self._delayed:
-            return due
-        next_ready = self._delayed.first()[0][0]
-        return next_ready if due is None else min(due, next_ready)
+            return super().due()
+        return earliest(super().due(), self._delayed.first()[0][0])
 
     def tick(self, context: Context) -> None:
         """End expired leases, mark due items as ready and serve waiting requests."""
@@ -464,9 +463,8 @@ class Items[V = Any](LeasedObject):
     def _done(self, context: Context, delivery: int) -> int:
         """Remove this delivery's item and return its ID. Raises `NotHeld`."""
         self._mine(context, delivery)
-        id = self._end_delivery(delivery)
         was_full = self._is_full()
-        del self._taken_items[id]
+        id, _ = self._end_delivery(delivery)
         context.publish(("done", id), ("item", id))
         self._publish_shrunk(context, was_full)
         return id
@@ -512,17 +510,13 @@ class Items[V = Any](LeasedObject):
         self._lease(number, expires)
         return id, value, priority, attempts
 
-    def _end_delivery(self, number: int) -> int:
-        """End a delivery and return its item's ID, leaving the item unchanged."""
+    def _end_delivery(self, number: int) -> tuple[int, Item]:
+        """End a delivery. Removes its item from the queue, and returns it with its ID."""
         session, id, expires = self.held.pop(number)
         self._forget_grant(number, expires)
         self._owned.remove(session, number)
-        return id
-
-    def _return(self, context: Context, number: int) -> None:
-        id = self._end_delivery(number)
         value, priority, attempts, _ = self._taken_items.pop(id)
-        self._put_back(context, id, (value, priority, attempts, None), None)
+        return id, (value, priority, attempts, None)
 
     def _put_back(self, context: Context, id: int, item: Item, due: int | None) -> None:
         """Requeue an item whose delivery has ended."""
@@ -533,7 +527,7 @@ class Items[V = Any](LeasedObject):
         """Requeue a delivery's item, or drop a waiting request."""
         context.publish((why, number), number)
         if number in self.held:
-            self._return(context, number)
+            self._put_back(context, *self._end_delivery(number), due=None)
         else:
             session, _ = self.waiting.pop(number)
             self._owned.remove(session, number)

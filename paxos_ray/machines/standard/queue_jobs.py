@@ -148,8 +148,7 @@ class Jobs[V = Any](Items[V]):
             NotHeld: The delivery has ended or belongs to another session.
         """
         self._mine(context, delivery)
-        id = self._end_delivery(delivery)
-        value, before, attempts, _ = self._taken_items.pop(id)
+        id, (value, before, attempts, _) = self._end_delivery(delivery)
         priority = before if priority is None else priority
         due = ready_at(context, delay_ms)
         self._put_back(context, id, (value, priority, attempts, None), due, reason)
@@ -321,8 +320,7 @@ class Jobs[V = Any](Items[V]):
             NotHeld: The delivery has ended or belongs to another session.
         """
         self._mine(context, delivery)
-        id = self._end_delivery(delivery)
-        self._mark_dead(context, id, self._taken_items.pop(id), reason)
+        self._mark_dead(context, *self._end_delivery(delivery), reason)
 
     @since(Feature.QUEUE_JOBS)
     @change(ADJUST, id=maybe(NATURAL))
@@ -374,18 +372,14 @@ class Jobs[V = Any](Items[V]):
 
     def snapshot(self) -> Any:
         """See `Items.snapshot`. Unused parts are omitted, matching older releases' snapshots."""
-        optional: dict[str, Any] = {}
-        if self._attempts is not None:
-            optional["attempts"] = self._attempts
-        if self._dead:
-            optional["dead"] = self._dead.copy()
-        if self._unconfirmed:
-            optional["unconfirmed"] = [*self._unconfirmed]
-        if self._offers:
-            optional["offers"] = self._offers.snapshot()
-        if self._last_passed:
-            optional["passed"] = self._last_passed
-        return {**super().snapshot(), **optional}
+        optional = {
+            "attempts": self._attempts,
+            "dead": self._dead.copy(),
+            "unconfirmed": [*self._unconfirmed],
+            "offers": self._offers.snapshot(),
+            "passed": self._last_passed,
+        }
+        return super().snapshot() | {name: part for name, part in optional.items() if part}
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
@@ -415,15 +409,14 @@ class Jobs[V = Any](Items[V]):
             self._unconfirmed.pop(number, None)
             super().end(context, number, why)
 
-    def _end_delivery(self, number: int) -> int:
+    def _end_delivery(self, number: int) -> tuple[int, Item]:
         self._unconfirmed.pop(number, None)
         self._offers.forget(number)
         return super()._end_delivery(number)
 
     def _undo_delivery(self, context: Context, delivery: int) -> None:
         """Requeue a delivery's item without counting an attempt."""
-        id = self._end_delivery(delivery)
-        value, priority, attempts, _ = self._taken_items.pop(id)
+        id, (value, priority, attempts, _) = self._end_delivery(delivery)
         super()._put_back(context, id, (value, priority, attempts - 1, None), None)
 
     def _notify_requester(self, context: Context, id: int, outcome: str) -> None:

@@ -14,7 +14,7 @@ from paxos_ray.machines.errors import MachineError
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging import paged_map
 from paxos_ray.machines.paging.deferred_free import set_release_handler
-from paxos_ray.machines.standard import base, key_index, map_entries
+from paxos_ray.machines.standard import base, key_index
 from paxos_ray.machines.standard import map as map_module
 from paxos_ray.machines.standard.key_index import SessionKeyIndex
 from paxos_ray.machines.standard.map import Map
@@ -32,7 +32,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
         (paged_map, "_MERGE_BELOW", 2),
         (key_index, "MAX_PART_SIZE", 8),
         (key_index, "_MERGE_BELOW", 2),
-        (map_entries, "_BULK_KEYS", 4),
+        (map_module, "_BULK_KEYS", 4),
     ):
         monkeypatch.setattr(module, name, size)
 

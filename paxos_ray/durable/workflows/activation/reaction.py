@@ -65,12 +65,10 @@ class _Note(NamedTuple):
 
 
 class Drafts:
-    """Lets a workflow method replace the output of its finished steps.
+    """Lets a workflow method replace the output of its finished steps. Part of `Execution`.
 
     The journal records each replacement as a patch. Every release preserves patches and none
     validates them, so a replacement is applied once, and adding one to the code never pauses a run.
-
-    A run's drafts, restored from the patches in its journal. Part of `Execution`.
     """
 
     def __init__(self, patches: Iterable[str], attempts: StepAttempts) -> None:
@@ -88,11 +86,8 @@ class Drafts:
         """Yield a list that collects the steps called within the block."""
         self.opened += 1
         steps: list[Step] = []
-        token = _open_blocks.set((*_open_blocks.get(), steps))
-        try:
+        with _open_blocks.set((*_open_blocks.get(), steps)):
             yield steps
-        finally:
-            _open_blocks.reset(token)
 
     def add_step(self, step: Step) -> None:
         """Register a step call. If a retry repeats it, its replaced output is also reset."""

@@ -19,17 +19,13 @@ from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.client.relatives import read_family
 from paxos_ray.durable.workflows.journal import Entry, Version, name_in
 from paxos_ray.durable.workflows.replay.history import History
-from paxos_ray.durable.workflows.reports import (
-    RunHistory,
-    read_entries,
-)
+from paxos_ray.durable.workflows.reports import RunHistory, read_entries, read_record
 from paxos_ray.durable.workflows.steps import tag_of_step
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
 from paxos_ray.machines.actors.schema.holders import tag_of
 from paxos_ray.machines.actors.schema.keys import decode_key, encode_key
-from paxos_ray.machines.actors.schema.rows import parser_of
-from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
+from paxos_ray.machines.actors.schema.run_rows import FAILED
 from paxos_ray.machines.errors import WrongRunState
 from paxos_ray.machines.standard.base import PAGE_ENTRIES
 from paxos_ray.machines.values.reprs import escaped
@@ -45,24 +41,6 @@ _CHILD_ADVICE: Final = (
 
 _MAX_LISTED: Final = 20
 _ACTOR_IN_KEY: Final = re.compile(r"(\d+):(?=[siu])")  # see `ActorMethod._with_key`
-
-
-class KeptWork(NamedTuple):
-    """The work that a retry keeps. Each string is a comma-separated list and may be empty.
-
-    Attributes:
-        calls: Calls that are repeated only with new keys.
-        children: Work by failed children, which is not repeated even with new keys.
-        undos: Undo steps that the retry rewinds past.
-        before_undos: Work done before those undo steps, which the retry keeps.
-        version: The version of the run's journal.
-    """
-
-    calls: str = ""
-    children: str = ""
-    undos: str = ""
-    before_undos: str = ""
-    version: int = Version.FIRST
 
 
 class _FailedRun(NamedTuple):
@@ -91,28 +69,9 @@ class _FailedRun(NamedTuple):
         return [(by_tag[tag], name, key) for tag, name, key in retained]
 
 
-async def find_kept(waiter: Waiter, name: RunName, from_step: str) -> KeptWork:
-    """Return the work that is kept if a run is retried from the given step ID.
-
-    Finds work that a retry from a step will skip, even though it may have been undone.
-    """
-    run = await _read_failed(waiter, name)
-    if run is None:
-        return KeptWork()
-    history = run.retried(from_step)
-    calls = await _calls(run, history, history.resumed) + _starts(history.dropped_starts)
-    children = await _work_of_children(run, from_step)
-    all_undos = {key: None for entry in run.entries for key in entry.undos}
-    kept = _completed(history)
-    passed = _completed(run.retried("")).keys() - kept.keys() - {from_step}
-    undos = [name_in(key) for key in all_undos if key in passed]
-    before = _steps(key for key in reversed(kept) if key not in all_undos) + _starts(history.sent)
-    return KeptWork(_join(calls), _join(children), _join(undos), _join(before), run.version)
-
-
 async def _read_failed(waiter: Waiter, name: RunName) -> _FailedRun | None:
     ask = waiter.reader(name.group)
-    record = parser_of(RunRecord)(await ask(Store.run, name.key, name.id, False))
+    record = await read_record(ask, name.key, name.id)
     entries: list[Entry] = []
     if record.state == FAILED:
         await read_entries(ask, record, entries.append)
@@ -195,7 +154,7 @@ def _join(texts: Sequence[str]) -> str:
     listed = list(dict.fromkeys(texts))
     if len(listed) > _MAX_LISTED:
         listed[_MAX_LISTED:] = ["and more"]
-    return ", ".join(listed)
+    return escaped(", ".join(listed))
 
 
 def _recipient(name: str, idempotency_key: str) -> str:
@@ -215,13 +174,21 @@ class RewindPlan(NamedTuple):
         handle: The run's handle.
         step: The ID of the step to retry from.
         new_keys: Whether to use new idempotency keys, or None if the user did not choose.
-        kept: The work that the retry does not repeat.
+        calls: The calls that are repeated only with new keys.
+        children: The work of failed children, which is not repeated even with new keys.
+        undos: The undo steps that the retry rewinds past.
+        before_undos: The work before those undo steps, which the retry keeps.
+
+    The last four are comma-separated lists, and may be empty.
     """
 
     handle: object
     step: str
     new_keys: bool | None
-    kept: KeptWork
+    calls: str = ""
+    children: str = ""
+    undos: str = ""
+    before_undos: str = ""
 
     @property
     def options(self) -> bytes:
@@ -232,34 +199,31 @@ class RewindPlan(NamedTuple):
     @property
     def open_choice(self) -> str:
         """A description of the work that the user has yet to keep or repeat, or "" if none."""
-        kept = self.kept
         texts = []
-        if self.new_keys is None and kept.calls:
+        if self.new_keys is None and self.calls:
             texts.append(
                 "these calls were already made and will not be made again with the same keys: "
-                f"{escaped(kept.calls)}. If the method undid them, pass new_keys=True (--new-keys) "
+                f"{self.calls}. If the method undid them, pass new_keys=True (--new-keys) "
                 "to repeat them"
             )
-        if self.new_keys is None and kept.children:
+        if self.new_keys is None and self.children:
             texts.append(
-                f"the work of its failed children counts as done: {escaped(kept.children)}. "
-                f"{_CHILD_ADVICE}"
+                f"the work of its failed children counts as done: {self.children}. {_CHILD_ADVICE}"
             )
         advice = ". If that work still stands, pass new_keys=False (--same-keys)"
         return ". Also, ".join(texts) + advice if texts else ""
 
     def warn(self) -> None:
         """Log the work that counts as done, once the store has accepted the retry."""
-        kept = self.kept
         if self.open_choice:  # an earlier release started the run
             log.warning("%r is being retried, but %s", self.handle, self.open_choice)
-        if kept.undos and kept.before_undos:
+        if self.undos and self.before_undos:
             log.warning(
                 "%r goes back past the undo %s, but keeps %s. If any of that work was undone, "
                 "the run continues without it. To redo the work, go back to a point before it",
                 self.handle,
-                escaped(kept.undos),
-                escaped(kept.before_undos),
+                self.undos,
+                self.before_undos,
             )
 
 
@@ -271,7 +235,7 @@ async def plan_rewind(
     name: str,
     new_keys: bool | None,
 ) -> RewindPlan:
-    """Plan a retry from the step with the given name or ID.
+    """Plan a retry from the step with the given name or ID, and find the work that it keeps.
 
     Raises:
         InvalidArgument: The run does not have exactly one such step, or `new_keys` is needed.
@@ -283,13 +247,23 @@ async def plan_rewind(
             f"{handle!r} has {len(ids):,} steps named {name!r}, so it was not retried. "
             "Pass the id of one, from run.steps() or `paxos-ray runs show --json`"
         )
-    kept = await find_kept(waiter, run, ids[0])
-    if new_keys and kept.children:
+    (step,) = ids
+    if (failed := await _read_failed(waiter, run)) is None:
+        return RewindPlan(handle, step, new_keys)
+    retried = failed.retried(step)
+    calls = await _calls(failed, retried, retried.resumed) + _starts(retried.dropped_starts)
+    children = await _work_of_children(failed, step)
+    all_undos = {key: None for entry in failed.entries for key in entry.undos}
+    kept = _completed(retried)
+    passed = _completed(failed.retried("")).keys() - kept.keys() - {step}
+    undos = [name_in(key) for key in all_undos if key in passed]
+    before = _steps(key for key in reversed(kept) if key not in all_undos) + _starts(retried.sent)
+    plan = RewindPlan(handle, step, new_keys, *map(_join, (calls, children, undos, before)))
+    if new_keys and plan.children:
         raise WrongRunState(
             f"{handle!r} was not retried, because new keys would not repeat the work of "
-            f"its failed children: {escaped(kept.children)}. {_CHILD_ADVICE}"
+            f"its failed children: {plan.children}. {_CHILD_ADVICE}"
         )
-    plan = RewindPlan(handle, ids[0], new_keys, kept)
-    if plan.open_choice and kept.version >= Version.CHOSEN_KEYS:
+    if plan.open_choice and failed.version >= Version.CHOSEN_KEYS:
         raise InvalidArgument(f"{handle!r} was not retried, because {plan.open_choice}")
     return plan

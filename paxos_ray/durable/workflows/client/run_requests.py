@@ -43,6 +43,7 @@ from paxos_ray.durable.workflows.reports import (
     RunStatus,
     read_history,
     read_kept_keys,
+    read_record,
     read_status,
 )
 from paxos_ray.handles.idempotency import IdempotencyKey, digest_level
@@ -426,7 +427,7 @@ class RunRequests:
                 return
         group, actor, id = self._name
         # The journal lists the idempotency keys kept for a retry, and is deleted with the run.
-        record = parser_of(RunRecord)(await self._ask(Store.run, actor, id, with_reply=False))
+        record = await read_record(self._ask, actor, id)
         keys = await read_kept_keys(self._ask, record)
         deletion = self._operation(Store.delete_run, force=force, asking=self._asking_run())
         if await self._write(deletion) != (record.number, record.entries):

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from paxos_ray.client.times import read_time
 from paxos_ray.durable.calling.method_options import checked_id
 from paxos_ray.durable.inspection import time_of
-from paxos_ray.durable.workflows.reports import RunStatus, read_statuses, statuses_in
+from paxos_ray.durable.workflows.reports import RunStatus, statuses_in
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
 from paxos_ray.machines.actors.schema.attribute_rows import checked_tags, checked_tenant
 from paxos_ray.machines.actors.schema.keys import encode_key
@@ -30,7 +30,6 @@ class RunsPage(NamedTuple):
 
 def checked_filter(
     state: object = None,
-    *,
     tenant: object = None,
     tags: object = None,
     key: object = None,
@@ -40,9 +39,10 @@ def checked_filter(
     id: object = None,
     ended_since: object = None,
     ended_until: object = None,
+    *,
     zone: tzinfo | None = None,
 ) -> RunFilter:
-    """Build a filter from the arguments of `Actors.runs`.
+    """Build a filter from the arguments of `Actors.runs`, which are in the same order.
 
     For `zone`, see `read_time`. Raises `InvalidArgument`.
     """
@@ -81,7 +81,8 @@ async def read_page(
     """
     most = min(most, PAGE_ENTRIES)
     if wanted.has_only_states:
-        runs = await read_statuses(ask, list(wanted.states), before, most)
+        listed = await ask(Store.runs_with_versions, list(wanted.states), before, most)
+        runs = statuses_in(RunsWithOutput(*fields_of(listed)))
         return RunsPage(runs, runs[-1].number if len(runs) == most else 0)
     runs = []
     for _ in range(max_queries):

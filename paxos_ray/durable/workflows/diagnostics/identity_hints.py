@@ -54,12 +54,6 @@ def _warn(step: str, kind: str) -> None:
     )
 
 
-def other_arguments_hint(steps: Iterable[Step], recorded: bytes) -> str:
-    """Describe how the closest step's arguments differ from the recorded checksums."""
-    nearest = min((_differing_arguments(step, recorded) for step in steps), key=len, default=[])
-    return f": it differs in {' and '.join(nearest)}" if nearest else ""
-
-
 def _differing_arguments(step: Step, recorded: bytes) -> list[str]:
     if step.options.key or not isinstance(step.call, partial):
         return []
@@ -108,7 +102,9 @@ def hint_for_missing_step(
     begun = {each for entry in entries for each in entry.began}
     checksums = dict(each for entry in entries for each in entry.checksums)
     new = [step for step in alike if step.key not in begun]
-    return other_arguments_hint(new, checksums.get(key, b""))
+    recorded = checksums.get(key, b"")
+    nearest = min((_differing_arguments(step, recorded) for step in new), key=len, default=[])
+    return f": it differs in {' and '.join(nearest)}" if nearest else ""
 
 
 def new_fields_hint(steps: Iterable[Step]) -> str:
@@ -145,9 +141,7 @@ def _arguments(call: Any) -> Iterator[tuple[str, Any]]:
 
 
 def describe_steps(steps: Collection[Step], waiting_undos: Collection[str]) -> str:
-    """Return a description such as "the step charge" or "3 steps (fetch, parse)".
-
-    Describes the steps that a run is waiting for, for its status and for errors.
+    """Describe the steps that a run waits for, as in "the step charge" or "3 steps (a, b)".
 
     Steps whose keys are in `waiting_undos` are omitted because they cannot start yet.
     """

@@ -7,11 +7,10 @@ from typing import Final, NamedTuple
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.processes import Process
-from paxos_ray.durable.workflows.reports import read_entries
+from paxos_ray.durable.workflows.reports import read_entries, read_record
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
 from paxos_ray.machines.actors.schema.holders import tag_of
 from paxos_ray.machines.actors.schema.rows import parser_of
-from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptRecord
 
 REPLAY_SUFFIX: Final = "-replay"
@@ -53,7 +52,7 @@ def mark_of(seed: str) -> str:
 async def read_log_sources(ask: AsyncStoreReader, key: str, id: str) -> LogSources:
     """Return a run's log sources. Raises `UnknownRun`."""
     reader = _Reader()
-    await read_entries(ask, parser_of(RunRecord)(await ask(Store.run, key, id, False)), reader.add)
+    await read_entries(ask, await read_record(ask, key, id), reader.add)
     if reader.detached:  # the latest processes may not be in the journal yet
         for name, fields in await ask(Store.attempts, [key, id]):
             record = parser_of(AttemptRecord)(fields)

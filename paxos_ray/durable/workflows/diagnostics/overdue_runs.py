@@ -19,12 +19,12 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.durable.workflows.client.relatives import read_family
+from paxos_ray.durable.workflows.reports import read_record
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.answers import retention_in
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.schema.retention_rows import KEEP_FAILED_RUNS, KEEP_RUNS
-from paxos_ray.machines.actors.schema.rows import parser_of
-from paxos_ray.machines.actors.schema.run_rows import ENDED, FAILED, FINAL, RunRecord
+from paxos_ray.machines.actors.schema.run_rows import ENDED, FAILED, FINAL
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import PaxosError
@@ -80,7 +80,7 @@ class OverdueRuns:
     async def _warn_if_overdue(self, client: Client, run: RunName) -> None:
         group, key, id = run
         ask = Waiter(client).reader(group)
-        record = parser_of(RunRecord)(await ask(Store.run, key, id, False))
+        record = await read_record(ask, key, id)
         age_s = (client.link.hosts.now_ms() - record.changed_ms) // 1000
         if record.state not in ENDED or age_s <= _TOLERANCE_S:
             return

@@ -21,13 +21,11 @@ _readers: WeakKeyDictionary[type, OriginReader] = WeakKeyDictionary()
 
 
 class FunctionCheck:
-    """Compares step functions with the journal (rule "same function").
+    """Compares the step functions in one run of `actor` with the journal (rule "same function").
 
     A step's key contains only the last part of its function's name. The journal therefore stores
     the function origins of the first step with each name under that name. If a later step's origins
     differ, they are stored under its key.
-
-    Checks the step functions in one run of the given actor class.
     """
 
     def __init__(self, actor: type) -> None:

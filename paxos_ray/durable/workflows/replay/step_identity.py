@@ -2,9 +2,8 @@
 
 Journals store these names and digests, so every release must compute the same ones.
 
-The names and constants that identify a lambda, which has no name of its own.
-
-Bytecode differs between Python versions, and so does the way in which compilers group constants.
+A lambda has no name of its own, so its *symbols* identify it: its names and constants. Bytecode
+differs between Python versions, and so does the way in which compilers group constants.
 """
 
 import dataclasses
@@ -386,11 +385,8 @@ def _after(stack: list[int | None], step: dis.Instruction, jump: bool) -> list[i
 def on_earlier_pythons[T](compute: Callable[[], T]) -> Iterator[T]:
     """Yield the result of `compute` for Python 3.13, and for 3.12, whose digests 3.11 shares."""
     for minor in (13, 12):
-        token = imitated_python.set(minor)
-        try:
+        with imitated_python.set(minor):
             result = compute()
-        finally:
-            imitated_python.reset(token)
         yield result
 
 
@@ -399,8 +395,6 @@ class RecordedDigests:
 
     Those Pythons identify some lambdas and HTTP statuses differently. A journal does not name its
     Python, so a replay uses an earlier Python's digest wherever the journal contains it.
-
-    Chooses the digests for one run's steps and messages, given its journal's `entries`.
     """
 
     def __init__(self, entries: Iterable[Entry]) -> None:
