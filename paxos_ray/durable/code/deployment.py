@@ -4,7 +4,6 @@ import inspect
 import pickle
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from io import BytesIO
 from types import FunctionType
 from typing import Any, Final, cast
@@ -27,7 +26,6 @@ from paxos_ray.durable.data.deployment_fields import (
     Code,
     Deployment,
     Description,
-    HiddenFields,
     HostSettings,
     LayoutChange,
     is_explicit,
@@ -302,7 +300,8 @@ def successor(
     generation = new["generation"] + 1
     is_new_code = current is None or code["fingerprint"] != current["fingerprint"]
     new["former"] = dict(new["former"])  # modified in place, so do not share it with `current`
-    _add_modules(new, cls, code)
+    modules = {each.__module__ for each in _own_classes(cls, code)} - {"__main__"}
+    new["modules"] = sorted(modules.union(new["modules"]))  # as this program names them
 
     replaced_in = None
     if is_new_code or _differs_in_details(new, code):
@@ -319,7 +318,7 @@ def successor(
     # When rolling back to earlier code, this is the last generation that used that code.
     returns_to = None if replaced_in is None else replaced_in - 1
 
-    plan = MigrationPlan(new, generation, failed_migrations, partial(digest_of, deep_classes=False))
+    plan = MigrationPlan(new, generation, failed_migrations)
     if returns_to is not None:
         plan.return_to(returns_to)
     plan.add(migrations, is_new_code)
@@ -353,13 +352,6 @@ def _differs_in_details(current: Deployment, code: Code) -> bool:
 def _own_classes(cls: type, code: Code) -> list[type]:
     """Return the classes that stored state refers to by name alone."""
     return [cls] if source_of(code) else examine_class(cls)[1]
-
-
-def _add_modules(deployment: Deployment, cls: type, code: Code) -> None:
-    """Record the classes' module names as they appear in this program."""
-    own = _own_classes(cls, code)
-    modules = {each.__module__ for each in own} - {"__main__"}
-    deployment["modules"] = sorted(modules.union(deployment["modules"]))
 
 
 def _add_former_packages(new: Deployment, current: Deployment) -> None:
@@ -403,21 +395,25 @@ def _with_member_digests(current: Deployment) -> list[LayoutChange]:
 
 
 def _add_layouts(deployment: Deployment, cls: type, generation: int) -> None:
-    """Record the class layouts if they differ from the latest ones."""
-    layouts = _layouts(cls, deployment)
-    hidden = _hidden_fields(cls, deployment)
+    """Record the layouts and hidden fields of the classes that stored state refers to by name."""
+    layouts = {ACTOR_CLASS: layout_of(cls)}
+    found = [(ACTOR_CLASS, hidden_fields(cls))]
+    for each in _own_classes(cls, deployment):
+        # The first class with a name wins. A dataclass with slots refers to the original class that
+        # it was built from, which has the same name.
+        layouts.setdefault(key_of(each), layout_of(each))
+        found.append((key_of(each), hidden_fields(each)))
+    for module, name, packed in deployment["companions"]:
+        # The first layout in a pickle belongs to the pickled class itself.
+        layout = next(iter(layouts_in(packed).values()), None)
+        if layout is not None:
+            layouts.setdefault((module, name), layout)
+        found.append(((module, name), hidden_fields_in(packed)))
+    layouts = {key: layout for key, layout in layouts.items() if layout.form != "class"}
+    hidden = {key: names for key, names in found if names}
     earlier = layouts_of(deployment)
     if not earlier or earlier[-1].unpack() != layouts or earlier[-1].hidden() != hidden:
         deployment["layouts"] = plain([*earlier, LayoutChange.of(generation, layouts, hidden)])
-
-
-def _hidden_fields(cls: type, code: Code) -> HiddenFields:
-    """Return the hidden fields of the classes that stored state refers to by name."""
-    own = _own_classes(cls, code)
-    found = [(ACTOR_CLASS, hidden_fields(cls))]
-    found += [(key_of(each), hidden_fields(each)) for each in own]
-    found += [((module, name), hidden_fields_in(each)) for module, name, each in code["companions"]]
-    return {key: names for key, names in found if names}
 
 
 def _warn_of_resemblance(current: Deployment, code: Code) -> None:
@@ -444,21 +440,6 @@ def _warn_of_lost_fields(current: Deployment, new: Deployment) -> None:
             "fields. To keep the values, add the fields",
             ", ".join(lost),
         )
-
-
-def _layouts(cls: type, code: Code) -> dict[Key, Layout]:
-    """Return the layouts of the classes that stored state refers to by name."""
-    layouts = {ACTOR_CLASS: layout_of(cls)}
-    for each in _own_classes(cls, code):
-        # The first class with a name wins. A dataclass with slots refers to the original class that
-        # it was built from, which has the same name.
-        layouts.setdefault(key_of(each), layout_of(each))
-    for module, name, packed in code["companions"]:
-        # The first layout in a pickle belongs to the pickled class itself.
-        layout = next(iter(layouts_in(packed).values()), None)
-        if layout is not None:
-            layouts.setdefault((module, name), layout)
-    return {key: layout for key, layout in layouts.items() if layout.form != "class"}
 
 
 def checked_handlers(cls: str, functions: Mapping[str, FunctionType]) -> dict[str, str]:

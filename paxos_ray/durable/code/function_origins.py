@@ -115,27 +115,22 @@ class OriginReader:
             yield "", f"{cls}.{name}", False, b""  # its code is in another process
             return
         if type(function) is MethodType and not isinstance(function.__self__, type):
-            yield from self._origins_of_instance(function)
+            # Distinguish instances of a class by the global variables that hold them, if any.
+            if variable := self._variables.get(id(function.__self__)):
+                yield self._origin(("", f"{variable}.{function.__name__}()"), function.__self__)
         for definition in _definitions_of(remote_function(function) if name else function):
             place = key_of(definition)
             module, _ = place
             is_actor = place == (self._actor_module, self._actor_name)
-            if type(module) is not str or module.startswith("paxos_ray.") or is_actor:
-                continue
-            with self._lock:  # a new host may replay a thousand runs concurrently
-                if place not in self._known:
-                    is_beside_actor = module == self._actor_module
-                    self._known[place] = *place, is_beside_actor, _digest_of(definition)
-            yield self._known[place]
+            if type(module) is str and not module.startswith("paxos_ray.") and not is_actor:
+                yield self._origin(place, definition)
 
-    def _origins_of_instance(self, method: MethodType) -> Iterator[PackedOrigin]:
-        """Distinguish instances of a class by the global variables that hold them, if any."""
-        if variable := self._variables.get(id(method.__self__)):
-            place = "", f"{variable}.{method.__name__}()"
-            with self._lock:
-                if place not in self._known:
-                    self._known[place] = *place, False, _digest_of(method.__self__)
-            yield self._known[place]
+    def _origin(self, place: tuple[str, str], definition: Any) -> PackedOrigin:
+        with self._lock:  # a new host may replay a thousand runs concurrently
+            if place not in self._known:
+                module, _ = place
+                self._known[place] = *place, module == self._actor_module, _digest_of(definition)
+        return self._known[place]
 
 
 def _variable_names(actor: type) -> dict[int, str]:

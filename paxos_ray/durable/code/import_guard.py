@@ -8,25 +8,18 @@ import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import NamedTuple, NoReturn
+from typing import NoReturn
 
 from paxos_ray.durable.code.installed_code import InstalledCode
 from paxos_ray.durable.code.late_imports import file_digest, part_name
 from paxos_ray.durable.data.deployment_fields import Deployed, imports_of
 from paxos_ray.machines.context import current_context
 
+_imports: dict[str, tuple[object, str | None]] = {}
+"""Each module's spec, and its file's digest when deployed code first saw it imported.
 
-class _Import(NamedTuple):
-    """The `digest` of a module's file when deployed code first saw the module imported.
-
-    `spec` changes if the module is imported again.
-    """
-
-    spec: object
-    digest: str | None
-
-
-_imports: dict[str, _Import] = {}  # all versions in a process share its modules
+The spec changes if the module is imported again. All versions in a process share its modules.
+"""
 
 
 class ImportGuard:
@@ -58,7 +51,7 @@ class ImportGuard:
             )
         self.check_imported()
         for module in self._deployed:
-            self._compare(module, _digest_on_disk(module), "put the file back, and retry it")
+            self.check_import(module, _digest_on_disk(module))
 
     def check_imported(self) -> None:
         """Raise `ImportError` if this process has imported a changed file."""
@@ -100,11 +93,11 @@ def note_imported(modules: Iterable[str]) -> dict[str, str | None]:
     digests = {}
     for module in modules:
         if (spec := getattr(sys.modules.get(module), "__spec__", None)) is not None:
-            known = _imports.get(module)
-            if known is None or known.spec is not spec:
+            known_spec, digest = _imports.get(module, (None, None))
+            if known_spec is not spec:
                 digest = _watch.digests.pop(module, None) or _digest_on_disk(module)
-                known = _imports[module] = _Import(spec, digest)
-            digests[module] = known.digest
+                _imports[module] = spec, digest
+            digests[module] = digest
     return digests
 
 

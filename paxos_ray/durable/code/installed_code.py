@@ -57,15 +57,9 @@ class _Listing(NamedTuple):
     digest: str
 
 
-class _Import(NamedTuple):
-    """The `digest` of a module's file when it was first seen imported with this `spec`."""
-
-    spec: object
-    digest: bytes
-
-
 _listings: dict[tuple[str, ...], _Listing] = {}  # keyed by package locations
-_imports: dict[str, _Import] = {}
+_imports: dict[str, tuple[object, bytes]] = {}
+"""Each module's spec, and its file's digest when it was first seen imported with that spec."""
 
 
 def package_of(cls: type) -> str:
@@ -98,11 +92,11 @@ def digests_of(package: str) -> Digests:
     outdated = {}
     for module, digest in listing.modules.items():
         if (spec := getattr(sys.modules.get(module), "__spec__", None)) is not None:
-            known = _imports.get(module)
-            if known is None or known.spec is not spec:
-                _imports[module] = _Import(spec, digest)
-            elif known.digest != digest:
-                outdated[module] = known.digest
+            known_spec, known_digest = _imports.get(module, (None, b""))
+            if known_spec is not spec:
+                _imports[module] = spec, digest
+            elif known_digest != digest:
+                outdated[module] = known_digest
     imported = _joined(listing.modules | outdated) if outdated else listing.digest
     return Digests(listing.digest, imported)
 

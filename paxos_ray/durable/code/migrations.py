@@ -9,11 +9,12 @@ that wrote it. See `Writers`.
 import ast
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from functools import partial
 from inspect import ismethod
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.durable.code.code_reader import ActorCodeReader
+from paxos_ray.durable.code.code_reader import ActorCodeReader, digest_of
 from paxos_ray.durable.code.text_packing import TextPacker
 from paxos_ray.durable.code.versions import can_run_migration
 from paxos_ray.durable.data.deployment_fields import (
@@ -40,6 +41,8 @@ from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument
 
 Migrate = Callable[[Any], Any]
+
+_digest_of = partial(digest_of, deep_classes=False)
 
 _NOT_DEPLOYED: Final = 0
 """The `Deployment.former` value for a migration digest that was passed but replaced nothing."""
@@ -90,20 +93,12 @@ class GivenMigrations(NamedTuple):
 class MigrationPlan:
     """Updates the migrations of `deployment` for its next `generation`.
 
-    `failed` contains the digests of the active migrations that have failed. `digest_of` computes
-    migration digests.
+    `failed` contains the digests of the active migrations that have failed.
     """
 
-    def __init__(
-        self,
-        deployment: Deployment,
-        generation: int,
-        failed: Collection[str],
-        digest_of: Callable[[Any], str],
-    ) -> None:
+    def __init__(self, deployment: Deployment, generation: int, failed: Collection[str]) -> None:
         self._deployment = deployment
         self._generation = generation
-        self._digest_of = digest_of
         self._active = named(Migration, deployment["migrations"])
         self._withdrawals = named(Withdrawal, deployment["withdrawn"])
         withdrawn = named(Withdrawn, deployment.get("withdrawn migrations", ()))
@@ -273,7 +268,7 @@ class MigrationPlan:
         # A function with a known digest was only renamed, unless both names are in use.
         is_second = has_twin and (twin in given.functions or name in names.values())
         if is_second or not has_own_name:
-            digest = self._digest_of((name, digest))
+            digest = _digest_of((name, digest))
         elif has_twin:
             log.warning(
                 "the migration %s counts as %s, which has the same code. To specify which one it "
@@ -289,7 +284,7 @@ class MigrationPlan:
     def _digest_for(self, function: Migrate, packer: TextPacker | None) -> str:
         if packer is not None:
             return packer.digest(function)
-        return self._digest_of(own_code(function) if ismethod(function) else function)
+        return _digest_of(own_code(function) if ismethod(function) else function)
 
     def _differs_only_in_form(self, known: Migration, new: Migration, function: Migrate) -> bool:
         """Return whether a migration is unchanged except for a switch to or from source."""
@@ -298,7 +293,7 @@ class MigrationPlan:
             with suppress(Exception):  # it can no longer be stored in that form
                 packer = None if text is None else TextPacker(text.packages)
                 digest = self._digest_for(_with_code(function), packer)
-                return known.digest in (digest, self._digest_of((new.name, digest)))
+                return known.digest in (digest, _digest_of((new.name, digest)))
         return False
 
     def _find(self, new: Migration) -> Migration | None:
@@ -432,8 +427,8 @@ class MigrationPlan:
                 return text.own_digest == TextPacker(text.packages).own_digest(function)
             if TextMigration.parse(new.packed) is None:
                 function = unpack(new.packed)
-            digest_of = self._digest_of if known.python == PYTHON else _digest_of_text
-            digests = {digest_of(own_code(each)) for each in (unpack(known.packed), function)}
+            digest = _digest_of if known.python == PYTHON else _digest_of_text
+            digests = {digest(own_code(each)) for each in (unpack(known.packed), function)}
         except Exception:  # noqa: BLE001 - the stored function's dependencies may be missing
             return False
         return len(digests) == 1

@@ -3,7 +3,7 @@
 import builtins
 from collections.abc import Iterator, Mapping, Sequence
 from types import FunctionType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any
 
 from paxos_ray.durable.code.code_reader import digest_of
 from paxos_ray.durable.code.deployment import functions_of
@@ -25,14 +25,6 @@ from paxos_ray.machines.user_code.digests.structural_digest import (
 from paxos_ray.machines.user_code.user_modules import is_user_module
 
 
-class _Binding(NamedTuple):
-    """A `name` in a namespace, class or function, and its recorded `value`."""
-
-    owner: Any
-    name: str
-    value: Any
-
-
 class ProgramCode:
     """A live class, `cls`, with its constructor arguments and its stored form, `code`."""
 
@@ -47,7 +39,7 @@ class ProgramCode:
         self.classes: list[type] = []
         """For a pickled class, the classes that stored state may refer to by name."""
         self._arguments = ""
-        self._bindings: list[_Binding] = []
+        self._bindings: list[tuple[Any, str, Any]] = []
         if source_of(code) is None:
             self.classes = [*examine_class(cls)[1], *companion_classes(cls)]
             self._arguments = digest_of((tuple(args), dict(kwargs)))
@@ -69,7 +61,7 @@ class ProgramCode:
         """
         if cls is not self.cls or source_of(self.code) is not None:
             return False
-        is_same = all(map(_is_unchanged, self._bindings))
+        is_same = all(_is_unchanged(*binding) for binding in self._bindings)
         return is_same and digest_of((tuple(args), dict(kwargs))) == self._arguments
 
     def undefined_names(self) -> list[str]:
@@ -90,15 +82,15 @@ def undefined_globals(functions: Sequence[FunctionType]) -> Iterator[tuple[Funct
                 yield function, name
 
 
-def _bindings_of(survey: Survey) -> Iterator[_Binding]:
-    """Yield every binding through which the code reaches a value, except those it assigns."""
+def _bindings_of(survey: Survey) -> Iterator[tuple[Any, str, Any]]:
+    """Yield the owner, name and value of each binding that the code reads but does not assign."""
     assigned = set[str]()
     for function in survey.functions:
         found = assignments(function.__code__)
         assigned.update(found.globals, found.nonlocals, found.attributes)
     for owner, name in _names_in(survey):
         if name not in assigned:
-            yield _Binding(owner, name, _value_of(owner, name))
+            yield owner, name, _value_of(owner, name)
 
 
 def _names_in(survey: Survey) -> Iterator[tuple[Any, str]]:
@@ -122,13 +114,13 @@ def _value_of(owner: Any, name: str) -> Any:
     return cell_content(cells[name]) if name in cells else getattr(owner, name, ABSENT)
 
 
-def _is_unchanged(binding: _Binding) -> bool:
+def _is_unchanged(owner: Any, name: str, recorded: Any) -> bool:
     """Return whether a binding is unchanged.
 
     A newly defined variable, such as the group's handle, is not a change. A newly defined function
     or class is.
     """
-    value = _value_of(binding.owner, binding.name)
-    if binding.value is ABSENT:
+    value = _value_of(owner, name)
+    if recorded is ABSENT:
         return value is ABSENT or not issubclass(type(value), type | FunctionType)
-    return value is binding.value
+    return value is recorded

@@ -15,7 +15,7 @@ from paxos_ray.durable.workflows.api import StepCaller
 from paxos_ray.durable.workflows.diagnostics.unawaited_steps import AWAIT_ADVICE
 from paxos_ray.machines.classes.decorators import is_workflow
 from paxos_ray.machines.errors import InvalidClass
-from paxos_ray.machines.user_code.bytecode import methods_in, nested_code
+from paxos_ray.machines.user_code.bytecode import closure_of, methods_in, names_in
 from paxos_ray.machines.user_code.checks.class_survey import Survey, survey_of
 from paxos_ray.machines.user_code.checks.constant_finder import is_data
 from paxos_ray.machines.user_code.checks.shared_values import REMEDY, unshared_attributes
@@ -50,7 +50,7 @@ def refuse_changed_class_attributes(cls: type) -> None:
         bases = [base for base in runs_on.__mro__ if base in survey.classes]
         data = {name for base in bases for name in vars(base).copy() if is_data(base, name)}
         for method in _instance_methods(owner):
-            if all(data.isdisjoint(code.co_names) for code in nested_code(method.__code__)):
+            if data.isdisjoint(names_in(method.__code__)):
                 continue  # reading the source takes much longer
             body = _MethodBody(survey, runs_on, method)
             for node in body.nodes:
@@ -85,7 +85,7 @@ def _may_be_hidden(survey: Survey, cls: type, name: str) -> bool:
         elif any(_SETTERS.intersection(each.__code__.co_names) for each in methods_in(base)):
             return True
     for function in survey.functions:
-        if any(name in code.co_names for code in nested_code(function.__code__)):
+        if name in names_in(function.__code__):
             nodes = _nodes_of(function)
             augmented = [node.target for node in nodes if isinstance(node, ast.AugAssign)]
             for node in nodes:
@@ -205,8 +205,7 @@ class _WorkflowBody:
     def __init__(self, cls: type, function: FunctionType) -> None:
         self._cls = cls
         self._function = function
-        tree = definition_of(function.__code__)
-        self._nodes = list(ast.walk(tree))[1:] if tree else []
+        self._nodes = _nodes_of(function)[1:]
         self._bindings = Counter(name for node in self._nodes for name in _names_bound_by(node))
         self._values: dict[str, Any] = {}
         code = function.__code__
@@ -265,10 +264,8 @@ class _WorkflowBody:
             case ast.Name(name) if name in self._bindings:
                 return self._values.get(name) if self._bindings[name] == 1 else None
             case ast.Name(name):
-                function = self._function
-                cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
-                cell = dict(cells).get(name)
-                return function.__globals__.get(name) if cell is None else cell_content(cell)
+                cell = closure_of(self._function).get(name)
+                return self._function.__globals__.get(name) if cell is None else cell_content(cell)
             case ast.Attribute(owner, name):
                 return _attribute(self._value_of(owner), name)
             case ast.Call(ast.Attribute(owner, "options")):

@@ -5,18 +5,16 @@ import inspect
 import os
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
-from typing import Any
 
 from paxos_ray.durable.code.deployment import functions_of
 from paxos_ray.durable.code.late_imports import second_copy_warnings
-from paxos_ray.durable.code.ray_features import ray_feature_warnings
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE
 from paxos_ray.durable.data.deployment_fields import INSTALLED_PART, Code
 from paxos_ray.durable.deploy.env_files import names_in
 from paxos_ray.durable.hosted import hosting_of
 from paxos_ray.durable.states.state_pickling import finalizer_warning, has_finalizer
 from paxos_ray.machines.classes.decorators import is_pinned, is_workflow
-from paxos_ray.machines.user_code.bytecode import nested_code
+from paxos_ray.machines.user_code import bytecode
 from paxos_ray.machines.user_code.checks.class_survey import Survey, survey_of
 from paxos_ray.machines.user_code.checks.constant_identity import comparison_warnings
 from paxos_ray.machines.user_code.checks.early_variables import early_variable_warnings
@@ -26,15 +24,6 @@ from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument
 
 _DOTENV_PATHS = ".env", "../.env"
-
-
-def warn_of_class(name: str, cls: type, code: Code, variables: Collection[str] | None) -> None:
-    """Log the warnings for deploying a class as the group `name`.
-
-    `variables` lists the environment variables that hosts get from a `runtime_env`. None means that
-    the hosts run the live class.
-    """
-    _log(name, _warnings(cls, code, variables))
 
 
 def warn_of_dotenv(name: str, variables: Collection[str]) -> None:
@@ -50,10 +39,10 @@ def warn_of_dotenv(name: str, variables: Collection[str]) -> None:
                     f"{', '.join(missing)}, unless their nodes set them. Pass --env-file {path} "
                     f"to `paxos-ray deploy`, or env_file={path!r} to island.actors"
                 )
-                _log(name, [warning])
+                warn(name, [warning])
 
 
-def warn_of_loops(name: str, cls: type) -> None:
+def loop_warnings(cls: type) -> Iterator[str]:
     """Warn if a source-deployed class has `async` methods but does not set `shared_loop`.
 
     Private methods are ignored, since they may just be part of a workflow.
@@ -66,49 +55,45 @@ def warn_of_loops(name: str, cls: type) -> None:
         or inspect.iscoroutinefunction(inspect.unwrap(function))
     ]
     if methods and hosting_of(cls).shared_loop is None:
-        warning = (
+        yield (
             f"each call to an async method, such as {cls.__qualname__}.{methods[0]}, runs in its "
             "own event loop, so it cannot use a global asyncio client, engine or lock. To share "
             "one loop, as in a web server, mark the class with "
             "@paxos_ray.hosted(shared_loop=True). To keep separate loops, pass False"
         )
-        _log(name, [warning])
 
 
-def warn_of_fields(name: str, cls: type) -> None:
+def field_warnings(cls: type) -> Iterator[str]:
     """Warn about the methods that could receive pydantic's `Field` itself as an argument."""
     functions = functions_of(cls)
+    codes = (getattr(inspect.unwrap(each), "__code__", None) for each in functions.values())
+    mentioned = {name for code in codes if code for name in bytecode.names_in(code)}
     methods = [
         method
         for method, defaults in field_defaults_of(functions).items()
-        if not defaults.is_complete or _is_mentioned(method, functions.values())
+        if not defaults.is_complete or method in mentioned
     ]
     if methods:
-        warning = (
+        yield (
             f"a parameter of {', '.join(methods)} has a Field as its default. The method gets the "
             "Field itself if a call on `self` omits that argument, or if any Python call omits a "
             "required or positional-only one. Write it as in "
             "`high: Annotated[int, Field(le=10)] = 5`"
         )
-        _log(name, [warning])
 
 
-def warn_of_ray_features(name: str, given: Any) -> None:
-    """Warn if a class relies on features of Ray actors. `given` may have `@ray.remote` options."""
-    _log(name, ray_feature_warnings(given))
-
-
-def _is_mentioned(name: str, functions: Iterable[Any]) -> bool:
-    codes = (getattr(inspect.unwrap(function), "__code__", None) for function in functions)
-    return any(name in block.co_names for code in codes if code for block in nested_code(code))
-
-
-def _log(name: str, warnings: Iterable[str]) -> None:
+def warn(name: str, warnings: Iterable[str]) -> None:
+    """Log each distinct warning about the group `name`."""
     for text in dict.fromkeys(warnings):
         log.warning("the actors %r: %s", name, escaped(text))
 
 
-def _warnings(cls: type, code: Code, variables: Collection[str] | None) -> Iterator[str]:
+def pickle_warnings(cls: type, code: Code, variables: Collection[str] | None) -> Iterator[str]:
+    """Yield the warnings for deploying a class as a pickle.
+
+    `variables` lists the environment variables that hosts get from a `runtime_env`. None means that
+    the hosts run the live class.
+    """
     survey = survey_of(cls)
     yield from comparison_warnings(survey)
     if variables is not None:

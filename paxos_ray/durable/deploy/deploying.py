@@ -13,7 +13,7 @@ got there first. The second stage then restarts and usually finds nothing left t
 import secrets
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope
@@ -23,6 +23,7 @@ from paxos_ray.durable.calling.port import call_store, note_use
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.program_code import ProgramCode
 from paxos_ray.durable.code.program_hosts import ProgramHosts, SharedEnvironment
+from paxos_ray.durable.code.ray_features import ray_feature_warnings
 from paxos_ray.durable.data.deployment_fields import (
     Code,
     Deployment,
@@ -31,10 +32,10 @@ from paxos_ray.durable.data.deployment_fields import (
 )
 from paxos_ray.durable.deploy import plans
 from paxos_ray.durable.deploy.class_warnings import (
-    warn_of_class,
+    field_warnings,
+    pickle_warnings,
+    warn,
     warn_of_dotenv,
-    warn_of_fields,
-    warn_of_ray_features,
 )
 from paxos_ray.durable.deploy.code_choice import Described
 from paxos_ray.durable.deploy.environment import (
@@ -71,13 +72,6 @@ _HELD = (
     "emails. To let it run, pass hold=False to embed, or call island.release() before you pass a "
     "class. To only read the actors, omit the class and use `inspect`"
 )
-
-
-class _Written(NamedTuple):
-    """The group's `version` after the writes, and whether its deployment or host count changed."""
-
-    version: int
-    has_changed: bool
 
 
 def deploy(
@@ -154,7 +148,12 @@ class _Deployer:
         had_source = before is not None and source_of(before.deployment) is not None
         if may_lack_dotenv and not had_source:
             warn_of_dotenv(name, variables)
-        self._warn_of_mistakes(code, files, variables)
+        cls = self._wanted.cls
+        if files is None:
+            with HomeClientScope(client):
+                warn(name, pickle_warnings(cls, code, None if self._own_hosts else variables))
+        warn(name, field_warnings(cls))
+        warn(name, ray_feature_warnings(self._given_class))
 
         deadline = Deadline(HOSTS_TIMEOUT_S if limit_s is None else limit_s)
         while True:
@@ -216,20 +215,13 @@ class _Deployer:
         names.update(required_after(current, self._wanted.variable_values, reset=False))
         return names
 
-    def _warn_of_mistakes(self, code: Code, files: SourceFiles | None, variables: set[str]) -> None:
-        wanted = self._wanted
-        if files is None:
-            with HomeClientScope(self._client):
-                warn_of_class(self._name, wanted.cls, code, None if self._own_hosts else variables)
-        warn_of_fields(self._name, wanted.cls)
-        warn_of_ray_features(self._name, self._given_class)
-
     # -- writing to the store -------------------------------------------------------------------
 
-    def _write(self, code: Code, files: SourceFiles | None, deadline: Deadline) -> _Written:
+    def _write(self, code: Code, files: SourceFiles | None, deadline: Deadline) -> tuple[int, bool]:
         """Write whatever differs from the store.
 
-        Raises `AlreadyDeployed` if another program deployed in the meantime.
+        Returns the group's version, and whether its deployment or host count changed. Raises
+        `AlreadyDeployed` if another program deployed in the meantime.
         """
         client = self._client
         name = self._name
@@ -242,7 +234,7 @@ class _Deployer:
                 code = plans.with_stored_fingerprint(client, group.deployment, wanted, code)
             if plans.keeps_newer_code(group.deployment, wanted, code):
                 plans.warn_of_outdated(name, wanted.cls.__qualname__)
-                return _Written(group.version, has_changed=False)
+                return group.version, False
         new = self._new_deployment(group, code, deadline)
         hosts = self._new_number_of_hosts(group)
         self._set_variables(new or (group.deployment if group else {}))
@@ -261,7 +253,7 @@ class _Deployer:
             self._declare_limits()
         if hosts is not None:
             self._scale(hosts, is_declared=True)
-        return _Written(version, has_changed=new is not None or hosts is not None)
+        return version, new is not None or hosts is not None
 
     def _new_deployment(
         self, group: Group | None, code: Code, deadline: Deadline
@@ -373,7 +365,7 @@ class _Deployer:
         self,
         actors: Actors[Any],
         before: Group | None,
-        written: _Written,
+        written: tuple[int, bool],
         deadline: Deadline,
         progress: bool | None,
         has_default_limit: bool,

@@ -38,9 +38,7 @@ from paxos_ray.durable.deploy.class_checks import (
     refuse_changed_class_attributes,
     refuse_hidden_methods,
 )
-from paxos_ray.durable.deploy.class_warnings import (
-    warn_of_loops,
-)
+from paxos_ray.durable.deploy.class_warnings import loop_warnings, warn
 from paxos_ray.durable.deploy.code_choice import CodeChoice, Described, checked_source
 from paxos_ray.durable.deploy.env_files import Variables
 from paxos_ray.durable.deploy.settings import checked_settings
@@ -210,7 +208,7 @@ def describe(
         warn_of_unshared_models,
     )
 
-    warn_of_loops(name, cls)
+    warn(name, loop_warnings(cls))
     if wanted.variables is not None:
         _refuse_stored_variables(wanted.variables, files)
     source = source_of(code)

@@ -15,7 +15,7 @@ from paxos_ray.machines.classes.deployed_class import is_secret, secret_types
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass
 from paxos_ray.machines.user_code.by_value import pack_with_code
 from paxos_ray.machines.user_code.bytecode import closure_of, global_names
-from paxos_ray.machines.user_code.checks.class_survey import NamedValue, survey_of
+from paxos_ray.machines.user_code.checks.class_survey import survey_of
 from paxos_ray.machines.user_code.checks.constant_finder import defaults_of
 from paxos_ray.machines.user_code.digests.structural_digest import cell_content
 from paxos_ray.machines.user_code.user_modules import is_user_module
@@ -167,8 +167,8 @@ def are_stored(secrets: Iterable[Any], pickles: bytes) -> bool:
     return True
 
 
-def _variables_of(owner: Any) -> Iterator[NamedValue]:
-    """Yield the variables that are pickled with a module, class or function."""
+def _variables_of(owner: Any) -> Iterator[tuple[Any, str]]:
+    """Yield the value and name of each variable pickled with a module, class or function."""
     if isinstance(owner, ModuleType) and is_user_module(owner.__name__):
         yield from _globals(
             vars(owner), [name for name in vars(owner).copy() if name != "__builtins__"]
@@ -178,23 +178,23 @@ def _variables_of(owner: Any) -> Iterator[NamedValue]:
     elif isinstance(owner, type):
         for name, value in vars(owner).copy().items():
             if name.startswith("__"):  # libraries keep a class's fields in several dunders
-                yield NamedValue(value, f"a default in the class `{owner.__qualname__}`")
+                yield value, f"a default in the class `{owner.__qualname__}`"
             else:
-                yield NamedValue(value, f"the class attribute `{owner.__qualname__}.{name}`")
+                yield value, f"the class attribute `{owner.__qualname__}.{name}`"
     else:
         yield from _globals(owner.__globals__, global_names(owner.__code__))
         around = {name: cell_content(cell) for name, cell in closure_of(owner).items()}
         for name, value in (around | defaults_of(owner) | vars(owner)).items():
-            yield NamedValue(value, f"the variable `{name}` of `{owner.__qualname__}`")
+            yield value, f"the variable `{name}` of `{owner.__qualname__}`"
 
 
 def _has_its_code_pickled(owner: type | FunctionType) -> bool:
     return is_user_module(owner.__module__) or "<" in owner.__qualname__
 
 
-def _globals(scope: Mapping[str, Any], names: Iterable[str]) -> Iterator[NamedValue]:
+def _globals(scope: Mapping[str, Any], names: Iterable[str]) -> Iterator[tuple[Any, str]]:
     for name in names:
-        yield NamedValue(scope.get(name), f"global `{name}` of module `{scope.get('__name__')}`")
+        yield scope.get(name), f"global `{name}` of module `{scope.get('__name__')}`"
 
 
 def _pickled_with(value: Any, *, follows_code: bool) -> list[Any]:

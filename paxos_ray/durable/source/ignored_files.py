@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from paxos_ray.machines.user_code.user_modules import is_installed
 
@@ -26,11 +26,8 @@ _PRIVATE_KEY: Final = re.compile(
 _LISTED: Final = 50  # how many files to list in a message
 
 
-class _Rules(NamedTuple):
-    """The `.gitignore` rules in the directory `folder`."""
-
-    folder: Path
-    spec: GitIgnoreSpec
+type _Rules = tuple[Path, GitIgnoreSpec]
+"""A directory and its `.gitignore` rules."""
 
 
 class IgnoredFiles:
@@ -58,7 +55,7 @@ class IgnoredFiles:
             rules = [] if is_top else self._rules_in(folder.parent)
             for file in _repository_of(folder) / "info/exclude", folder / ".gitignore":
                 with suppress(OSError):
-                    rules = [_Rules(folder, _compile(file.read_bytes())), *rules]
+                    rules = [(folder, _compile(file.read_bytes())), *rules]
             self._rules[folder] = [] if self._ignores_class_file(rules, folder) else rules
         return self._rules[folder]
 

@@ -29,6 +29,7 @@ from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.calling.large_values import expand
 from paxos_ray.durable.calling.waiters import Arguments
 from paxos_ray.durable.code.deployment import check_constructor, functions_of
+from paxos_ray.durable.code.field_types import ChangedTypes
 from paxos_ray.durable.code.import_guard import ImportGuard, watch_imports
 from paxos_ray.durable.code.installed_code import installed_code
 from paxos_ray.durable.code.program_code import ProgramCode
@@ -43,13 +44,11 @@ from paxos_ray.durable.data.deployment_fields import (
     Migration,
     imports_of,
     is_explicit,
-    is_guarded,
     layouts_of,
     source_of,
 )
 from paxos_ray.durable.data.values import MESSAGE_BYTES, plain_pickle
 from paxos_ray.durable.hosted import hosting_of
-from paxos_ray.durable.states.changed_types import ChangedTypes
 from paxos_ray.durable.states.loaded_code import AnswerLoader, LoadedCode
 from paxos_ray.durable.states.own_code import OwnCode, PatchableMethods
 from paxos_ray.durable.states.state_buffers import Buffers
@@ -123,7 +122,9 @@ class ActorClass:
         self.fresh_values: WeakValueDictionary[bytes, FreshValue] = WeakValueDictionary()
         """Newly stored large step results, by placeholder. Each lives as long as its attempt."""
 
-        program = _passed_by_program(client, group, deployment)
+        # An embedded island's hosts run the class object that the program itself deployed.
+        hosts = client.link.hosts
+        program = hosts.code_for(group, deployment) if isinstance(hosts, ProgramHosts) else None
         self._code = code = _load_code(client, group, deployment, program, warn)
         self.cls: Any = code.cls
         self.catalogue = code.catalogue
@@ -461,10 +462,8 @@ class ActorClass:
 
         for name in self.transients:
             attributes_of(instance).pop(name, None)
-        with HomeClientScope(
-            self.client
-        ):  # pickling visits all values; the pickle itself is not needed
-            pack(instance, self.catalogue, check)
+        with HomeClientScope(self.client):
+            pack(instance, self.catalogue, check)  # only to visit all values
 
     def _reduce_without_items(self, value: Any) -> tuple[Any, ...] | None:
         return (list, ()) if isinstance(value, DurableCollection) else self.reducer.reduce(value)
@@ -502,12 +501,6 @@ class ActorClass:
         return ""
 
 
-def _passed_by_program(client: Client, group: str, deployment: Deployed) -> ProgramCode | None:
-    """On an embedded island, return the class object that the program itself deployed."""
-    hosts = client.link.hosts
-    return hosts.code_for(group, deployment) if isinstance(hosts, ProgramHosts) else None
-
-
 def _load_code(
     client: Client,
     group: str,
@@ -517,11 +510,9 @@ def _load_code(
 ) -> LoadedCode:
     """Load the code from the application's files, from `program`, or else from its pickle."""
     if (source := source_of(deployment)) is not None:
-        modules = deployment["modules"] if isinstance(client.link.hosts, ProgramHosts) else ()
-        former = deployment.get("former_packages", ())
         from paxos_ray.durable.states.imported_code import ImportedCode
 
-        return ImportedCode(client, group, source, modules, former, is_guarded(deployment))
+        return ImportedCode(client, group, deployment, source)
     if program is not None:
         return OwnCode(program, deployment)
     from paxos_ray.durable.states.pickled_code import PickledCode

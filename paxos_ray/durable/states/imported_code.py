@@ -1,7 +1,7 @@
 """The code of a source deployment."""
 
 import sys
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from types import FunctionType
@@ -9,7 +9,8 @@ from typing import Any, override
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
-from paxos_ray.durable.data.deployment_fields import SourceRecord
+from paxos_ray.durable.code.program_hosts import ProgramHosts
+from paxos_ray.durable.data.deployment_fields import Deployed, SourceRecord, is_guarded
 from paxos_ray.durable.source.loading import import_class
 from paxos_ray.durable.states.loaded_code import (
     LoadedCode,
@@ -31,25 +32,17 @@ from paxos_ray.machines.user_code.user_modules import MAIN_MODULES, is_user_modu
 
 
 class ImportedCode(LoadedCode):
-    """The application described by `record`, imported for `group`. Raises `ImportFailed`.
-
-    Hosts on an embedded island pass `known_modules`, the modules that have contained the group's
-    class. Classes can move out of these modules, and out of any other module that the program
-    imports.
-    """
+    """The application in a deployment's `record`, imported for `group`. Raises `ImportFailed`."""
 
     def __init__(
-        self,
-        client: Client,
-        group: str,
-        record: SourceRecord,
-        known_modules: Collection[str] = (),
-        former_packages: Collection[str] = (),
-        is_guarded: bool = False,
+        self, client: Client, group: str, deployment: Deployed, record: SourceRecord
     ) -> None:
         self._application, self.cls = import_class(client, group, record)
-        self._known_modules = () if self._application.prefix else known_modules
-        self._former_packages = former_packages
+        # On an embedded island, classes can move out of the modules that have contained the group's
+        # class, and out of any other module that the program imports.
+        is_live = isinstance(client.link.hosts, ProgramHosts) and not self._application.prefix
+        self._known_modules = deployment["modules"] if is_live else ()
+        self._former_packages = deployment.get("former_packages", ())
         self._module = record.module
         self._classes: dict[Key, type] = {ACTOR_CLASS: self.cls}
         self._arrived: dict[Key, type] = {}  # non-application classes that came with their code
@@ -58,7 +51,7 @@ class ImportedCode(LoadedCode):
         self.renamed = {}
         self.alarms = []
         self.constants = {}
-        self.shared = ClassGuard.of_bases(self.cls, is_guarded)
+        self.shared = ClassGuard.of_bases(self.cls, is_guarded(deployment))
         self.globals = GlobalValueWatch(Survey(self.cls, [], [], []))
         self.has_finalizers = has_finalizer(self.cls)
 

@@ -174,9 +174,7 @@ class PickledCode(LoadedCode):
             return error_stand_in(packed, self.find_class) or self._class_for_outline(key, packed)
         if cls is None and not packed:
             raise LookupError(describe_removed(self._deployment["class"], name))
-        if not cls:
-            cls = self._table.add(key, packed)
-        return cls
+        return cls or self._table.add(key, packed)
 
     def _class_for_outline(self, key: Key, packed: bytes) -> type:
         """Resolve the class of a value that was pickled by a source deployment.

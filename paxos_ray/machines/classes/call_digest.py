@@ -48,6 +48,7 @@ from paxos_ray.machines.user_code.digests.structural_digest import (
     StructureReader,
     read_with,
 )
+from paxos_ray.machines.user_code.reductions.common import Reduced
 from paxos_ray.machines.user_code.stored_code import text_of
 from paxos_ray.machines.values.scalar_types import ATOMS
 
@@ -216,16 +217,6 @@ def _unnamed(index: int) -> str:
     return f"#{index}"
 
 
-class _Reduced:
-    """Stands in for an object, to give it another reduction."""
-
-    def __init__(self, reduction: Reduction) -> None:
-        self._reduction = reduction
-
-    def __reduce_ex__(self, _protocol: object) -> Reduction:
-        return self._reduction
-
-
 class _UnorderedReader(StructureReader):
     """Ignores the order of dicts and set subclasses, and where classes are defined.
 
@@ -241,7 +232,7 @@ class _UnorderedReader(StructureReader):
     def _object(self, value: Any) -> bytes:
         self.has_tables = self.has_tables or is_table(value) or is_frame(value)
         if type(value) in URLS:
-            value = _Reduced(url_reduction(value))
+            value = Reduced(*url_reduction(value))
         elif type(value) is UnionType:
             self.varies = self.has_union = True
         elif value is Literal:
@@ -291,11 +282,11 @@ class _Python312Reader(_ContentReader):
 
     def _object(self, value: Any) -> bytes:
         if self._reads_old_types and type(value) is UnionType:
-            value = _Reduced(self._reduce_union(value.__args__))
+            value = Reduced(*self._reduce_union(value.__args__))
         elif self._reads_old_types and value is Literal:
             value = _special_form("_LiteralSpecialForm", "Literal")
         if issubclass(type(value), self._portable_types) and (parts := portable_reduction(value)):
-            value = _Reduced(parts)
+            value = Reduced(*parts)
         return super()._object(value)
 
 

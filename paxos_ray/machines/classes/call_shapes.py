@@ -14,16 +14,8 @@ from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 
-class ParameterShape(NamedTuple):
-    """A parameter. `kind` is the value of its `inspect.Parameter.kind`."""
-
-    name: str
-    kind: int
-    has_default: bool
-
-
 class CallShape(NamedTuple):
-    """The `ParameterShape`s of a method, including `self`."""
+    """The name, `Parameter.kind` and `has_default` flag of each parameter, including `self`."""
 
     parameters: tuple[Fields, ...]
     is_generator: bool
@@ -45,7 +37,7 @@ def _shape_of(function: FunctionType) -> CallShape:
     bare = FunctionType(function.__code__, {}, None, function.__defaults__, function.__closure__)
     bare.__kwdefaults__ = function.__kwdefaults__
     parameters = (
-        tuple(ParameterShape(each.name, int(each.kind), each.default is not Parameter.empty))
+        (each.name, int(each.kind), each.default is not Parameter.empty)
         for each in signature_of(bare).parameters.values()
     )
     return CallShape(tuple(parameters), is_generator(function))

@@ -35,9 +35,9 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.user_code.applications import Key, key_of
 from paxos_ray.machines.user_code.by_value import LimitedBuffer, pack, pack_class, pack_with_code
 from paxos_ray.machines.user_code.checks.constant_finder import (
-    MAX_COST,
-    find_constants,
+    ConstantFinder,
     unpicklable,
+    within_budget,
 )
 from paxos_ray.machines.user_code.digests.fingerprint import fingerprint, fingerprints
 from paxos_ray.machines.user_code.digests.structural_digest import examine_class, result_size
@@ -74,16 +74,13 @@ class ConstantGuard:
         """Whether calls are forbidden to modify constants (feature level 2 and later)."""
         self._cls = cls
         self._functions = tuple(functions)
-        self._constants, self.has_blind_spots = find_constants(self._cls, self._functions)
-        self._checks: list[Callable[[], bool]] = []
-        budget = MAX_COST
-        for constant in self._constants:
-            if constant.cost <= budget or constant.looks_unchanged is None:
-                budget -= constant.cost
-                self._checks.append(constant.is_unchanged)
-            else:
-                self._checks.append(constant.looks_unchanged)
-                self.has_blind_spots = True
+        finder = ConstantFinder()
+        for value in (cls, *self._functions):
+            finder.visit(value, cls.__qualname__, None)
+        self._constants = finder.finish()
+        affordable = within_budget(self._constants)
+        self._checks = [constant.is_unchanged for constant in affordable]
+        self.has_blind_spots = finder.has_blind_spots() or affordable != self._constants
 
     def __bool__(self) -> bool:
         return bool(self._constants)
@@ -380,7 +377,7 @@ class ClassCache:
 
     * Methods cannot modify its constants, or the guard (see `ConstantGuard`) rolls back each
       change before another object runs. There is no guard below feature level 2.
-    * The guard has no known blind spots in the class (see `blind_spots`).
+    * The guard has no known blind spots in the class (see `constant_finder`).
 
     Any other object gets its own copy. Classes that arrive in call arguments are never shared,
     because they are part of one object's state. Replicas share nothing, because they may run in

@@ -4,7 +4,7 @@ import logging
 import pickle
 import traceback
 from collections.abc import ItemsView, Iterator, KeysView, ValuesView
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from types import TracebackType
 from typing import Any
@@ -63,18 +63,13 @@ class Refused(Exception):
 _skip_digests: ContextVar[bool] = ContextVar("paxos_ray without_digests", default=False)
 
 
-@contextmanager
-def without_digests() -> Iterator[None]:
+def without_digests() -> AbstractContextManager[object]:
     """Skip computing digests of query results inside the `with` block.
 
     A digest takes ten times as long as pickling, and is needed only to compare results from several
     citizens.
     """
-    token = _skip_digests.set(True)
-    try:
-        yield
-    finally:
-        _skip_digests.reset(token)
+    return _skip_digests.set(True)
 
 
 def returned(value: Any) -> Reply:

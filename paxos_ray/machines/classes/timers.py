@@ -99,27 +99,14 @@ class TimerOrders:
         self.orders.append((MESSAGE, (operation, delay_ms, size)))
 
 
-class Scheduled(NamedTuple):
-    """A timer whose `call` is its method and payload. `number` gives the creation order."""
-
-    number: int
-    due: int
-    every: int | None
-    call: tuple[Any, ...]
-
-
 class _Row(NamedTuple):
-    """A `Timer` in a `Schedule`."""
+    """A `Timer` in a `Schedule`. `number` gives the creation order."""
 
     number: int
     due: int
     every: int | None
     method: str
     payload: bytes
-
-    @property
-    def scheduled(self) -> Scheduled:
-        return Scheduled(self.number, self.due, self.every, (self.method, self.payload))
 
 
 _NO_TIMERS: Final[Schedule[str, _Row]] = Schedule(_Row)
@@ -140,28 +127,16 @@ class Timers:
     def __len__(self) -> int:
         return len(self._schedule)
 
-    def __contains__(self, name: str) -> bool:
-        return name in self._schedule
-
     def __iter__(self) -> Iterator[tuple[str, Timer]]:
         """Iterate over names and timers in the order they were set."""
         timers = {row.number: (name, Timer._make(row[1:])) for name, row in self._schedule.items()}
         return iter([timers[number] for number in sorted(timers)])
-
-    def get(self, name: str) -> Scheduled | None:
-        """Return the timer `name`, if there is one."""
-        row = self._schedule.get(name)
-        return None if row is None else row.scheduled
 
     def set(self, name: str, due: int, every: int | None, *call: Any) -> None:
         """See `Schedule.set`."""
         if self._schedule is _NO_TIMERS:
             self._schedule = Schedule(_Row)
         self._schedule.set(name, due, every, *call)
-
-    def cancel(self, name: str) -> None:
-        """Remove the timer `name`, if there is one."""
-        self._schedule.pop(name)
 
     def next(self) -> int | None:
         """See `Schedule.next`."""
@@ -176,28 +151,15 @@ class Timers:
         """Apply a call's timer orders."""
         for name, fields in orders:
             if fields is None:
-                self.cancel(name)
+                self._schedule.pop(name)
             elif name != MESSAGE:
                 self.set(name, *fields)
 
     def weighing(self) -> Weighing:
         """Estimate the size of the timers in bytes."""
-        _, rows = self.frozen()
+        rows: Frozen[str]
+        _, rows = self._schedule.frozen()
         return rows.pages.weighing()
-
-    def frozen(self) -> tuple[int, Frozen[str]]:
-        """See `Schedule.frozen`."""
-        last, rows = self._schedule.frozen()
-        return last, rows
-
-    def load(self, snapshot: Any, call_fields: int) -> None:
-        """See `Schedule.load`. A call always has two fields."""
-        self._schedule = Schedule(_Row)
-        self._schedule.load(snapshot)
-
-    def let_go(self) -> bool:
-        """See `Pages.let_go`."""
-        return self._schedule.let_go()
 
     def snapshot(self) -> list[tuple[str, tuple[Any, ...]]]:
         """Return all timers as plain values."""

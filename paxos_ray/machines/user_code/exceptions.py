@@ -23,6 +23,7 @@ from paxos_ray.machines.user_code.by_value import pack, unpack
 from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
 from paxos_ray.machines.user_code.reductions.common import (
     HEAP_TYPE,
+    Reduced,
     members_of,
     new_exception,
     set_members,
@@ -70,7 +71,9 @@ def pack_raised(error: BaseException) -> bytes:
             str(error)  # if this raises, the exception is given a message below
             return _checked(pack(error))
     with suppress(BaseException):
-        return _checked(pack(_Raised(error), reduce=reduction))
+        make, arguments, *states = _special_reduction(error)
+        marked = Reduced(make, arguments, *({**state, _CHANGED: True} for state in states))
+        return _checked(pack(marked, reduce=reduction))
     return b""
 
 
@@ -109,17 +112,6 @@ def _special_reduction(error: BaseException) -> tuple[Any, ...]:
     if _round_trip(error) is None:
         return _remade, (type(error), *_portable(error))
     return _corrected(error)
-
-
-class _Raised:
-    """Stands in for an exception in the pickle that a caller receives."""
-
-    def __init__(self, error: BaseException) -> None:
-        self._error = error
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        make, arguments, *states = _special_reduction(self._error)
-        return make, arguments, *({**state, _CHANGED: True} for state in states)
 
 
 def _round_trip(error: BaseException) -> BaseException | None:

@@ -103,20 +103,11 @@ def layouts_in(packed: bytes) -> Mapping[Key, Layout]:
 
 def _enum_layout(members: Mapping[str, Any]) -> Layout:
     others = {name: value for name, value in members.items() if not is_plain(value)}
-    digests = {name: member_digest(value, _parts_of) for name, value in others.items()}
+    digests = {name: member_digest(value) for name, value in others.items()}
     counts = Counter(digests.values())
     plain = [(name, value) for name, value in members.items() if name not in others]
     unique = [(name, digest) for name, digest in digests.items() if digest and counts[digest] == 1]
     return Layout("enum", members=(*plain, *unique))
-
-
-def _parts_of(value: Any) -> tuple[Any, Any]:
-    """Return the `pickled_parts` of an object or its placeholder."""
-    if not isinstance(value, _Placeholder):
-        return pickled_parts(value)
-    if value.is_global:
-        raise TypeError("a class or function has no parts")
-    return value.args, value.state
 
 
 def _layout(attributes: Mapping[str, Any]) -> Layout:
@@ -228,8 +219,12 @@ def is_digest(value: Any) -> bool:
     return type(value) is tuple and value[:1] == (_DIGEST_MARK,)
 
 
-def pickled_parts(value: Any) -> tuple[Any, Any]:
+def _pickled_parts(value: Any) -> tuple[Any, Any]:
     """Return the arguments and state that pickle stores, or raise if it stores anything else."""
+    if isinstance(value, _Placeholder):
+        if value.is_global:
+            raise TypeError("a class or function has no parts")
+        return value.args, value.state
     reduced = value.__reduce_ex__(5)
     padded: tuple[Any, ...] = (*reduced, None, None, None)
     make, arguments, state, items, pairs = padded[:5]
@@ -238,9 +233,7 @@ def pickled_parts(value: Any) -> tuple[Any, Any]:
     return arguments[1:] if make.__name__ == "__newobj__" else arguments, state
 
 
-def member_digest(
-    value: Any, parts_of: Callable[[Any], tuple[Any, Any]] = pickled_parts
-) -> tuple[str, str] | None:
+def member_digest(value: Any) -> tuple[str, str] | None:
     """Return a value's digest, or None if it contains code or a cycle.
 
     The digest ignores the order of sets and dicts, and the classes of objects, which may move.
@@ -253,7 +246,7 @@ def member_digest(
         if kind in (set, frozenset, dict):
             items = part.items() if kind is dict else part
             return f"{{{','.join(sorted(map(describe, items)))}}}"
-        return ascii(part) if is_plain(part) else f"object{describe(parts_of(part))}"
+        return ascii(part) if is_plain(part) else f"object{describe(_pickled_parts(part))}"
 
     try:
         return _DIGEST_MARK, blake2b(describe(value).encode(), digest_size=16).hexdigest()

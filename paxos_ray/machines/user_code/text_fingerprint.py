@@ -136,7 +136,7 @@ def _is_generated(function: FunctionType) -> bool:
     """Return whether `dataclass` or `namedtuple` wrote this method."""
     function = vars(function).get("__wrapped__", function)
     return type(function) is FunctionType and (
-        is_generated(function.__code__) or "_tuple_new" in function.__globals__
+        is_generated(function.__code__.co_qualname) or "_tuple_new" in function.__globals__
     )
 
 

@@ -17,19 +17,7 @@ from math import ceil, isfinite
 from typing import Any
 
 from paxos_ray.core.errors import InvalidArgument
-from paxos_ray.procession.native import native
-
-__all__ = [
-    "Duration",
-    "flag",
-    "in_milliseconds",
-    "integer",
-    "milliseconds",
-    "native",
-    "number",
-    "seconds",
-    "text",
-]
+from paxos_ray.procession.native import native as native
 
 Duration = float | timedelta
 """A `timedelta`, or a number in the unit given by the argument's suffix (`_s` or `_ms`)."""

@@ -5,7 +5,7 @@ with `thaw`. The pickle format depends on the island's feature level (see `snaps
 """
 
 from collections.abc import Generator, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from itertools import islice
 from operator import is_
@@ -28,31 +28,21 @@ _level: ContextVar[int] = ContextVar("paxos_ray snapshot level", default=FIRST)
 _is_consuming: ContextVar[bool] = ContextVar("paxos_ray consumes a snapshot", default=False)
 
 
-@contextmanager
-def snapshot_level(level: int) -> Iterator[None]:
+def snapshot_level(level: int) -> AbstractContextManager[object]:
     """Make the `Frozen` mappings in this block use the pickle format for `level`.
 
     The format is a dict below `Feature.PAGED_STATE`, and otherwise a list with one `bytes` per
     page.
     """
-    token = _level.set(level)
-    try:
-        yield
-    finally:
-        _level.reset(token)
+    return _level.set(level)
 
 
-@contextmanager
-def consuming_pages() -> Iterator[None]:
+def consuming_pages() -> AbstractContextManager[object]:
     """Make `thaw` remove each pickled page from its snapshot, inside this block.
 
     This avoids holding the state in memory twice. Reading a mapping a second time raises an error.
     """
-    token = _is_consuming.set(True)
-    try:
-        yield
-    finally:
-        _is_consuming.reset(token)
+    return _is_consuming.set(True)
 
 
 class Frozen[K: Ordered]:

@@ -8,20 +8,13 @@ from paxos_ray.machines.user_code.checks.constant_finder import ConstantFinder, 
 from paxos_ray.machines.user_code.user_modules import including_package_of
 
 
-class NamedValue(NamedTuple):
-    """A value and the name that warnings use for it."""
-
-    value: Any
-    name: str
-
-
 class Survey(NamedTuple):
     """An actor class, `cls`, and the user classes, functions and values it refers to."""
 
     cls: type
     classes: list[type]
     functions: list[FunctionType]
-    values: list[NamedValue]
+    values: list[tuple[Any, str]]  # each with the name that warnings use for it
 
 
 def survey_of(cls: type) -> Survey:
@@ -30,13 +23,9 @@ def survey_of(cls: type) -> Survey:
     with including_package_of(cls), suppress(Exception):
         finder.visit(cls, cls.__qualname__, None)
         finder.finish()
-    return finder.survey(cls)
+    return Survey(cls, finder.classes, finder.functions, finder.visited_values())
 
 
 class _Surveyor(ConstantFinder):
-    def survey(self, cls: type) -> Survey:
-        values = list(map(NamedValue._make, self.visited_values()))
-        return Survey(cls, self._classes, self._functions, values)
-
     def _watch_pickle(self, value: Any, name: str, setter: Setter) -> None:
         """Make no copies."""

@@ -1,8 +1,15 @@
 """Finds a class's mutable constants and determines how to compare and restore them.
 
 See `ConstantGuard`.
+
+A *blind spot* is a constant or code that could let a method modify its class unnoticed. Such a
+change makes citizens diverge, because new citizens do not have it. To at least keep it from
+affecting other objects, a class with a blind spot is not shared (see `deployed_class`). These
+checks err on the side of not sharing. They cover the class's own code, but not functions that
+arrive later, such as `migrate`.
 """
 
+import sys
 from collections import deque
 from collections.abc import Callable, Iterable
 from enum import Enum
@@ -11,24 +18,19 @@ from inspect import getattr_static
 from itertools import count
 from operator import eq
 from random import Random
-from types import FunctionType, MemberDescriptorType, ModuleType
+from types import (
+    BuiltinFunctionType,
+    FunctionType,
+    GetSetDescriptorType,
+    MemberDescriptorType,
+    MethodDescriptorType,
+    ModuleType,
+    WrapperDescriptorType,
+)
 from typing import Any, NamedTuple
 
 from paxos_ray.machines.user_code.by_value import pack, unpack
-from paxos_ray.machines.user_code.bytecode import (
-    Assignments,
-    assignments,
-    closure_of,
-    global_names,
-    nested_code,
-)
-from paxos_ray.machines.user_code.checks.blind_spots import (
-    hidden_values,
-    is_frozen_dataclass,
-    is_immutable,
-    runs_outside_calls,
-    uses_reflection,
-)
+from paxos_ray.machines.user_code.bytecode import assignments, closure_of, global_names, names_in
 from paxos_ray.machines.user_code.digests.structural_digest import (
     ABSENT,
     cell_content,
@@ -47,6 +49,34 @@ _ATOMS = (type(None), bool, int, float, complex, str, bytes)
 
 Setter = Callable[[Any], None]
 """Sets a variable."""
+
+_IMMUTABLE_TYPES = frozenset(
+    (
+        *(type(None), bool, int, float, complex, str, bytes, range, object),
+        *(type(...), type(NotImplemented)),
+        *(GetSetDescriptorType, MemberDescriptorType, MethodDescriptorType, WrapperDescriptorType),
+    )
+)
+
+_IMMUTABLE_MODULES = frozenset(
+    (
+        *("dataclasses", "datetime", "decimal", "fractions", "ipaddress", "operator", "pathlib"),
+        *("re", "types", "typing", "uuid", "zoneinfo"),
+        "logging",  # loggers are pickled by name, so all objects share them anyway
+    )
+)
+"""Modules whose hashable objects are immutable."""
+
+_REFLECTION = frozenset(
+    ("__globals__", "__subclasses__", "delattr", "eval", "exec", "globals", "setattr")
+)
+
+_RUN_OUTSIDE_CALLS = frozenset(
+    (
+        *("__del__", "__getnewargs__", "__getnewargs_ex__", "__getstate__", "__init_subclass__"),
+        *("__new__", "__reduce__", "__reduce_ex__", "__setstate__"),
+    )
+)
 
 
 def always() -> bool:
@@ -78,15 +108,17 @@ class Constant(NamedTuple):
     looks_unchanged: Callable[[], bool] | None = None
 
 
-def find_constants(cls: type, functions: Iterable[Any] = ()) -> tuple[list[Constant], bool]:
-    """Find the values outside `self` that the class's methods or `functions` can modify.
-
-    Also returns whether there may be others (see `blind_spots`).
-    """
-    finder = ConstantFinder()
-    for value in (cls, *functions):
-        finder.visit(value, cls.__qualname__, None)
-    return finder.finish(), finder.has_blind_spots()
+def within_budget(constants: Iterable[Constant]) -> list[Constant]:
+    """Return the constants, with the faster check for those that would exceed `MAX_COST`."""
+    affordable = []
+    budget = MAX_COST
+    for constant in constants:
+        if constant.cost <= budget or constant.looks_unchanged is None:
+            budget -= constant.cost
+            affordable.append(constant)
+        else:
+            affordable.append(constant._replace(is_unchanged=constant.looks_unchanged))
+    return affordable
 
 
 def unpicklable(cls: type) -> str | None:
@@ -105,12 +137,11 @@ class ConstantFinder:
     """Traverses values and collects the constants among them."""
 
     def __init__(self) -> None:
-        self._constants: list[Constant] = []
+        self.constants: list[Constant] = []
         self._seen: dict[int, tuple[Any, str]] = {}  # keeps values alive, since IDs are reused
-        self._classes: list[type] = []
+        self.classes: list[type] = []
         self._modules: dict[str, ModuleType] = {}
-        self._functions: list[FunctionType] = []
-        self._assignments: list[Assignments] = []
+        self.functions: list[FunctionType] = []
         self._unwatched: list[Any] = []  # values that are not compared, or not restored in place
         self._special_names: set[str] = set()  # names of skipped class attributes
 
@@ -154,9 +185,9 @@ class ConstantFinder:
     def has_blind_spots(self) -> bool:
         """Return whether a method may modify something unwatched. Call this last."""
         return (
-            not all(map(is_immutable, self._unwatched))
-            or any(uses_reflection(function, self._special_names) for function in self._functions)
-            or (bool(self._constants) and any(map(runs_outside_calls, self._functions)))
+            not all(map(_is_immutable, self._unwatched))
+            or any(_uses_reflection(function, self._special_names) for function in self.functions)
+            or (bool(self.constants) and any(map(_runs_outside_calls, self.functions)))
         )
 
     def _visit_all(self, values: Iterable[Any], name: str) -> None:
@@ -166,7 +197,7 @@ class ConstantFinder:
     def _class(self, cls: type) -> None:
         if not is_user_module(cls.__module__):
             return
-        self._classes.append(cls)
+        self.classes.append(cls)
         for name, value in vars(cls).copy().items():
             if is_data(cls, name) or isinstance(value, _CODE):
                 self.visit(value, f"`{cls.__qualname__}.{name}`", partial(setattr, cls, name))
@@ -178,7 +209,7 @@ class ConstantFinder:
 
     def _function(self, function: FunctionType) -> None:
         if not is_user_module(function.__module__):
-            self._unwatched += hidden_values(function)
+            self._unwatched += _hidden_values(function)
             return
         code, variables = function.__code__, closure_of(function)
         if not is_user_module(function.__globals__.get("__name__")):
@@ -187,10 +218,9 @@ class ConstantFinder:
                 (content for content in map(cell_content, variables.values()) if callable(content)),
                 "",
             )
-            self._unwatched += hidden_values(function)
+            self._unwatched += _hidden_values(function)
             return
-        self._functions.append(function)
-        self._assignments.append(assignments(code))
+        self.functions.append(function)
         label = f"`{function.__qualname__}`"
         for name, value in defaults_of(function).items():
             self.visit(value, f"the default of `{name}` in {label}", None)
@@ -214,7 +244,7 @@ class ConstantFinder:
         def is_empty() -> bool:
             return not function.cache_info().currsize
 
-        self._constants.append(Constant(name, is_empty, function.cache_clear, always, cost, always))
+        self.constants.append(Constant(name, is_empty, function.cache_clear, always, cost, always))
 
     def _global(self, namespace: dict[str, Any], name: str, module: str) -> None:
         self.visit(
@@ -233,7 +263,7 @@ class ConstantFinder:
             constant = Constant(
                 name, is_unchanged, restore, never, cost, lambda: len(value) == cost
             )
-            self._constants.append(constant)
+            self.constants.append(constant)
             if not isinstance(value, bytearray):
                 self._visit_all(value, name)
         else:
@@ -258,7 +288,7 @@ class ConstantFinder:
 
         restore = partial(_refill, value, saved)
         size = None if ignored else lambda: len(value) == len(saved)
-        self._constants.append(Constant(name, is_unchanged, restore, never, 10 * len(keys), size))
+        self.constants.append(Constant(name, is_unchanged, restore, never, 10 * len(keys), size))
         self._visit_all(values, name)
         self._unwatched += keys
 
@@ -282,7 +312,7 @@ class ConstantFinder:
         cls = type(value)
         if setter is not None and cls is count:
             numbers = count_arguments(value)
-            self._constants.append(_replaced(value, name, setter, str, lambda _: count(*numbers)))
+            self.constants.append(_replaced(value, name, setter, str, lambda _: count(*numbers)))
         elif setter is not None and (_hash_method(cls) is None or isinstance(value, Random)):
             # This excludes objects such as loggers and clients, which change during normal use.
             self._watch_pickle(value, name, setter)
@@ -294,7 +324,7 @@ class ConstantFinder:
         lazy = [
             key for key in dir(cls) if isinstance(getattr_static(cls, key, None), cached_property)
         ]
-        if lazy or (frozen and not is_frozen_dataclass(cls)):
+        if lazy or (frozen and not _is_frozen_dataclass(cls)):
             self._unwatched.append(value)
         attributes = getattr(value, "__dict__", None)
         if type(attributes) is dict:
@@ -319,15 +349,16 @@ class ConstantFinder:
             return
         constant = _replaced(value, name, setter, pack, unpack)
         cost = len(packed) // 100 + 100
-        self._constants.append(constant._replace(cost=cost, looks_unchanged=always))
+        self.constants.append(constant._replace(cost=cost, looks_unchanged=always))
 
     def finish(self) -> list[Constant]:
         """Watch the names that the code assigns to. Call this after visiting all code."""
         self._visit_modules()
-        attributes = frozenset[str]().union(*(item.attributes for item in self._assignments))
-        of_locals = frozenset[str]().union(*(item.of_locals for item in self._assignments))
-        any_name = any(item.by_setattr for item in self._assignments)
-        for cls in self._classes:
+        found = [assignments(function.__code__) for function in self.functions]
+        attributes = frozenset[str]().union(*(item.attributes for item in found))
+        of_locals = frozenset[str]().union(*(item.of_locals for item in found))
+        any_name = any(item.by_setattr for item in found)
+        for cls in self.classes:
             names = attributes | {item for item in of_locals if _has_data(cls, item)}
             if any_name:
                 names |= {item for item in vars(cls).copy() if is_data(cls, item)}
@@ -336,20 +367,17 @@ class ConstantFinder:
         for module in self._modules.values():
             for name in sorted(attributes):
                 self._watch_attribute(module, name, _global_name(name, module.__name__))
-        for function, assigned in zip(self._functions, self._assignments, strict=True):
-            self._watch_variables(function, assigned)
+        for function in self.functions:
+            self._watch_variables(function)
             for name in sorted(attributes & set(vars(function))):
                 self._watch_attribute(function, name, f"`{function.__qualname__}.{name}`")
-        return self._constants
+        return self.constants
 
     def _visit_modules(self) -> None:
         """Examine the values that functions refer to as `module.name`."""
         visited: set[tuple[str, str]] = set()
         while True:
-            all_code = (
-                code for function in self._functions for code in nested_code(function.__code__)
-            )
-            names = {name for code in all_code for name in code.co_names}
+            names = {name for function in self.functions for name in names_in(function.__code__)}
             references = {
                 (module, name)
                 for module, loaded in self._modules.items()
@@ -362,7 +390,8 @@ class ConstantFinder:
                 self._global(vars(self._modules[module]), name, module)
             visited |= references
 
-    def _watch_variables(self, function: FunctionType, assigned: Assignments) -> None:
+    def _watch_variables(self, function: FunctionType) -> None:
+        assigned = assignments(function.__code__)
         namespace = function.__globals__
         for name in sorted(assigned.globals):
             read = partial(namespace.get, name, ABSENT)
@@ -388,7 +417,7 @@ class ConstantFinder:
         def is_equal() -> bool:
             return _are_equal(read(), value)
 
-        self._constants.append(Constant(name, is_unchanged, partial(setter, value), is_equal))
+        self.constants.append(Constant(name, is_unchanged, partial(setter, value), is_equal))
 
 
 def _replaced(
@@ -479,3 +508,57 @@ def _are_equal(one: Any, other: Any) -> bool:
         return one is other or structural_digest(one) == structural_digest(other)
     except Exception:  # noqa: BLE001 - a value that cannot be pickled cannot be compared
         return False
+
+
+def _is_immutable(value: Any) -> bool:
+    """Return whether a value is known to be immutable.
+
+    Classes, functions and enum members count as immutable because they are examined separately.
+    """
+    cls: Any = type(value)
+    if cls in _IMMUTABLE_TYPES or isinstance(value, type | FunctionType | Enum):
+        return True
+    if isinstance(value, tuple | frozenset):
+        return all(map(_is_immutable, value))
+    if cls is BuiltinFunctionType:  # may be a bound method, such as a list's `append`
+        return isinstance(value.__self__, ModuleType) or _is_immutable(value.__self__)
+    if cls.__name__ == "_tuplegetter":  # a field of a named tuple
+        return True
+    return cls.__module__.partition(".")[0] in _IMMUTABLE_MODULES and cls.__hash__ is not None
+
+
+def _is_frozen_dataclass(cls: type) -> bool:
+    """Return whether `cls` is a dataclass whose instances reject attribute assignment."""
+    return bool(getattr(getattr(cls, "__dataclass_params__", None), "frozen", False))
+
+
+def _hidden_values(function: FunctionType) -> list[Any]:
+    """Return the closure values of an installed function, such as a decorator's cache.
+
+    Standard library functions are skipped.
+    """
+    if str(function.__globals__.get("__name__")).partition(".")[0] in sys.stdlib_module_names:
+        return []
+    return [cell_content(cell) for cell in function.__closure__ or ()]
+
+
+def _runs_outside_calls(function: FunctionType) -> bool:
+    """Return whether pickle or the garbage collector calls the function, unguarded."""
+    generated = str(function.__module__).startswith("namedtuple_")
+    return function.__name__ in _RUN_OUTSIDE_CALLS and not generated
+
+
+def _uses_reflection(function: FunctionType, special_names: set[str]) -> bool:
+    """Return whether a function may modify something that its code does not name.
+
+    Also returns True if it uses one of `special_names`: class attributes that the guard skips, such
+    as `__registry__`.
+    """
+    names = names_in(function.__code__)
+    if "type" in names and assignments(function.__code__).of_locals:
+        return True  # as in `cls = type(self); cls.calls = 1`
+    if assignments(function.__code__).attributes and any(
+        isinstance(function.__globals__.get(name), FunctionType) for name in names
+    ):
+        return True  # as in `helper.calls = 1`
+    return not names.isdisjoint(_REFLECTION | special_names)

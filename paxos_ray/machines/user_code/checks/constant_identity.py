@@ -20,7 +20,10 @@ from paxos_ray.machines.user_code.checks.class_survey import Survey
 from paxos_ray.machines.user_code.reductions.process_values import is_generator, reduce_singleton
 from paxos_ray.machines.user_code.user_modules import is_user_module
 
-_REMEDY: Final = "Make it a member of an Enum, or store a string and compare it with =="
+_COMPARISON_WARNING: Final = (
+    "`{}` is stored as a copy, so comparing with it using {} is False after an actor is reloaded, "
+    "and for arguments. Make it a member of an Enum, or store a string and compare it with =="
+)
 
 _COPIED_TYPES: Final = (object, str, bytes, float, tuple, frozenset, list, dict, set)
 
@@ -65,16 +68,9 @@ def comparison_warnings(survey: Survey) -> Iterator[str]:
         if not (is_stored or may_be_passed) or not _is_copied(value):
             continue
         if _equals_only_itself(value) and (is_compared_by_value or is_compared_by_identity):
-            yield _warning(f"`{name}`", "`==` and `is`")
+            yield _COMPARISON_WARNING.format(name, "`==` and `is`")
         elif is_compared_by_identity:
-            yield _warning(f"`{name}`", "`is`")
-
-
-def _warning(name: str, operators: str) -> str:
-    return (
-        f"{name} is stored as a copy, so comparing with it using {operators} is False after an "
-        f"actor is reloaded, and for arguments. {_REMEDY}"
-    )
+            yield _COMPARISON_WARNING.format(name, "`is`")
 
 
 def _is_copied(value: Any) -> bool:

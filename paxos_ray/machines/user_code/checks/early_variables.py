@@ -100,7 +100,8 @@ def _variables_read(node: ast.AST, scope: str = "") -> Iterator[tuple[str, objec
 def _constants_of_read(node: ast.AST) -> list[object]:
     """Return the node's constants if evaluating it reads the environment."""
     parts = list(_evaluated(node))
-    if not any(map(_names_environment, parts)):
+    names = {getattr(part, "id", None) or getattr(part, "attr", None) for part in parts}
+    if names.isdisjoint(("environ", "getenv")):
         return []
     return [part.value for part in parts if isinstance(part, ast.Constant)]
 
@@ -112,9 +113,3 @@ def _evaluated(node: ast.AST) -> Iterator[ast.AST]:
         return
     for child in (node.args,) if isinstance(node, ast.Lambda) else ast.iter_child_nodes(node):
         yield from _evaluated(child)
-
-
-def _names_environment(node: ast.AST) -> bool:
-    if isinstance(node, ast.Name):
-        return node.id in ("environ", "getenv")
-    return isinstance(node, ast.Attribute) and node.attr in ("environ", "getenv")

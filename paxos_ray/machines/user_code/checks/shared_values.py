@@ -23,12 +23,12 @@ from paxos_ray.machines.user_code.annotations import annotations_of
 from paxos_ray.machines.user_code.bytecode import assignments, global_names, methods_in
 from paxos_ray.machines.user_code.checks.class_survey import Survey
 from paxos_ray.machines.user_code.checks.constant_finder import (
-    MAX_COST,
     Constant,
     ConstantFinder,
     Setter,
     defaults_of,
     is_data,
+    within_budget,
 )
 from paxos_ray.machines.user_code.digests.fingerprint import short_name
 from paxos_ray.machines.user_code.function_text import syntax_of
@@ -132,16 +132,8 @@ class ClassGuard:
 class _Watch:
     """Detects changes to `constants`. See `ConstantGuard` for the cost."""
 
-    def _watch(self, constants: list[Constant]) -> None:
-        self.constants = []
-        """Empty for most classes."""
-        budget = MAX_COST
-        for constant in constants:
-            if constant.cost <= budget or constant.looks_unchanged is None:
-                budget -= constant.cost
-                self.constants.append(constant)
-            else:
-                self.constants.append(constant._replace(is_unchanged=constant.looks_unchanged))
+    constants: list[Constant]
+    """Empty for most classes."""
 
     def changed(self) -> list[Constant]:
         """Return the constants that have changed."""
@@ -172,10 +164,9 @@ class _ClassWatch(_Watch):
     """
 
     def __init__(self, cls: type, attributes: list[str], assigned: list[str]) -> None:
-        self._find = partial(
-            _DataFinder.watch_class, cls=cls, attributes=attributes, assigned=assigned
-        )
         self._cls = cls
+        self._attributes = attributes
+        self._assigned = assigned
         self.turns = 0
         self.undone = 0
         self.last_undone = ""
@@ -185,8 +176,8 @@ class _ClassWatch(_Watch):
         """Take the current values as the ones to keep."""
         finder = _DataFinder()
         with including_package_of(self._cls), suppress(Exception):  # copies user values
-            self._find(finder)
-        self._watch(finder.constants)
+            finder.watch_class(self._cls, self._attributes, self._assigned)
+        self.constants = within_budget(finder.constants)
 
     def undo(self) -> int:
         """Restore the values that have changed, and return `undone`."""
@@ -226,7 +217,7 @@ class GlobalValueWatch(_Watch):
         finder = _DataFinder()
         with including_package_of(survey.cls), suppress(Exception):  # copies user values
             finder.watch_globals(survey)
-        self._watch(finder.constants)
+        self.constants = within_budget(finder.constants)
         self._turns = count()
 
     def warnings(self) -> list[str]:
@@ -244,10 +235,6 @@ class GlobalValueWatch(_Watch):
 
 class _DataFinder(ConstantFinder):
     """Finds data without following code, which would lead to every other value."""
-
-    @property
-    def constants(self) -> list[Constant]:
-        return self._constants
 
     def watch_globals(self, survey: Survey) -> None:
         for function in survey.functions:

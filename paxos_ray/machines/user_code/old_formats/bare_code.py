@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
 from paxos_ray.machines.user_code.layouts import InertUnpickler
-from paxos_ray.machines.user_code.stored_code import PYTHON, is_generated_name, stub_for
+from paxos_ray.machines.user_code.stored_code import PYTHON, is_generated, stub_for
 
 _FIRST_OPCODES_OF_3_14: Final = frozenset((34, 60, 69, 97, 128))
 """The opcodes that code from Python 3.14 can start with. None starts code from 3.11 to 3.13.
@@ -70,7 +70,7 @@ def missing_functions(packed: bytes) -> list[str]:
     """
     # Annotations are stored as values, but a named tuple also keeps their unused function.
     needed = (name for name in stubs_in(packed) if not name.endswith("__annotate__"))
-    return [name for name in needed if not is_generated_name(name)]
+    return [name for name in needed if not is_generated(name)]
 
 
 @lru_cache(maxsize=256)

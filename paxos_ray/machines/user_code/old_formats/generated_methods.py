@@ -51,7 +51,7 @@ def _is_lost(member: Any, is_tuple: bool) -> bool:
     if type(function) is not FunctionType or not is_stub(function.__code__):
         return False
     is_constructor = is_tuple and "_tuple_new" in function.__globals__
-    return is_constructor or is_generated(function.__code__)
+    return is_constructor or is_generated(function.__code__.co_qualname)
 
 
 def _named_tuple_like(cls: Any) -> type:
