@@ -4,16 +4,19 @@ import pickle
 import time
 from collections.abc import Callable, Generator, Iterable, Mapping
 from functools import cache, partial
+from typing import TYPE_CHECKING
 
 from paxos_ray.citizen.fork import start_in_fork
 from paxos_ray.citizen.state_file import OwnStateFile
-from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.replica.registry import DEPLOYED
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.values.digest import digest
 from paxos_ray.serving.pauses import with_pauses
 from paxos_ray.wire.reports import Digests
+
+if TYPE_CHECKING:
+    from paxos_ray.machines.classes.deployed_object import DeployedObject
 
 _PAUSE_RATIO = 3.0  # pause time divided by the time spent in steps
 _FILE_PAUSE_RATIO = 0.5  # the state file's next checkpoint waits for the digest

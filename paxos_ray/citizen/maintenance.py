@@ -9,23 +9,25 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from paxos_ray.citizen.background import Background
 from paxos_ray.citizen.digests import DigestMaker
 from paxos_ray.citizen.fork import run_in_fork, start_in_fork
-from paxos_ray.citizen.object_process.proxy import prepare_move, start_process
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
-from paxos_ray.machines.classes.call_records import CallRecord
-from paxos_ray.machines.classes.deployed_object import DeployedObject
-from paxos_ray.machines.classes.services import ObjectServices
+from paxos_ray.machines.classes.services import ObjectProcess, ObjectServices
 from paxos_ray.machines.replica.meter import StateMeter
 from paxos_ray.machines.replica.registry import DEPLOYED
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.values.reprs import escaped_lines
 from paxos_ray.system.logs import log
 from paxos_ray.wire.reports import Digests
+
+if TYPE_CHECKING:
+    from paxos_ray.machines.classes.call_records import CallRecord
+    from paxos_ray.machines.classes.deployed_object import DeployedObject
 
 _KEPT_AUDITS = 4
 _MAX_THREADS = 32  # for each kind of job; most only wait for another process
@@ -142,9 +144,15 @@ def new_replica(state_file: OwnStateFile | None = None) -> Replica:
 
 
 def _configure_services(services: ObjectServices) -> None:
-    services.start_process = start_process
+    services.start_process = _start_process
     services.run_in_fork = run_in_fork
     services.clock = time.thread_time
+
+
+def _start_process(name: str, snapshot: dict[str, Any]) -> ObjectProcess | None:
+    from paxos_ray.citizen.object_process.proxy import start_process
+
+    return start_process(name, snapshot)
 
 
 class Maintenance:
@@ -196,6 +204,8 @@ class Maintenance:
             return
         self._renewing.add(id(deployed))
         if deployed.should_move:
+            from paxos_ray.citizen.object_process.proxy import prepare_move
+
             self._in_background(
                 lambda: prepare_move(deployed, self._lock),
                 partial(self._on_moved, deployed),

@@ -12,13 +12,12 @@ from tempfile import TemporaryDirectory
 
 from paxos_ray.citizen.maintenance import new_replica
 from paxos_ray.citizen.persistence import Persistence
-from paxos_ray.citizen.replay import explain_difference, explain_unusable_state, founder_error
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
 from paxos_ray.citizen.snapshots.rows import rows_address_in
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.core import Entry, Position
-from paxos_ray.machines.classes.missing_class import ReplayNeedsPython
+from paxos_ray.machines.classes.deployed_class import ReplayNeedsPython
 from paxos_ray.machines.classes.recorded_failures import FailuresByEntry
 from paxos_ray.machines.errors import InvalidSnapshot
 from paxos_ray.machines.values.reprs import escaped_lines
@@ -131,6 +130,8 @@ def _restore(state: CitizenState, initial: InitialState) -> None:
         raise StorageError(
             "the state", "it is stored in state files: recover it with 0.13 or later"
         )
+    from paxos_ray.citizen.replay import explain_unusable_state, founder_error
+
     reader = SnapshotReader(initial.snapshot, state.credentials)
     try:
         if not initial.has_rows:
@@ -158,6 +159,8 @@ def _restore(state: CitizenState, initial: InitialState) -> None:
 
 
 def _replay(state: CitizenState, entries: Sequence[Entry], outcomes: FailuresByEntry) -> None:
+    from paxos_ray.citizen.replay import explain_difference
+
     state.applied_log.replica.check(entries)
     for difference in state.applied_log.replay(entries, outcomes):
         if not state.identity.accepts_loss:

@@ -16,7 +16,7 @@ from urllib.parse import unquote
 from paxos_ray.core import Entry
 from paxos_ray.core.log import ENTRY_HEFT, heft
 from paxos_ray.core.state import uncommitted_part
-from paxos_ray.machines.classes.missing_class import ReplayNeedsPython, has_stored_text
+from paxos_ray.machines.classes.deployed_class import ReplayNeedsPython, has_stored_text
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.machines.errors import InvalidSnapshot
 from paxos_ray.serving.applied_log import AppliedLog

@@ -25,8 +25,7 @@ from paxos_ray.citizen.state import CitizenState
 from paxos_ray.core import Entry
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Kept
-from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.machines.classes.missing_class import ReplayNeedsPython
+from paxos_ray.machines.classes.deployed_class import PYTHON, ReplayNeedsPython
 from paxos_ray.machines.errors import InvalidSnapshot
 from paxos_ray.serving.applied_log import restore_history
 from paxos_ray.storage.applied import AppliedRecord

@@ -6,7 +6,6 @@ from typing import Any
 
 from paxos_ray.client.interfaces import Link
 from paxos_ray.client.live_iterator import OWN, LiveIterator, Own
-from paxos_ray.client.streams.log_reader import LogReader
 from paxos_ray.core.position import Position
 from paxos_ray.machines.replica.log_entries import LogEntry, read_entry
 from paxos_ray.machines.values.checks import Duration, integer
@@ -48,6 +47,8 @@ class Stream(LiveIterator[LogEntry]):
     ) -> None:
         if since is not None and type(since) is not Position:
             raise InvalidArgument(f"since must be a Position, not {since!r}")
+        from paxos_ray.client.streams.log_reader import LogReader
+
         ahead_bytes = integer("ahead_bytes", ahead_bytes, least=1)
         self._reader = LogReader(link, since, ahead_bytes)
         super().__init__(self._reader.cursor.notifier, timeout_s)

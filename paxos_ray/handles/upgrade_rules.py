@@ -2,15 +2,17 @@
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from paxos_ray.machines.classes.deployed_class import PYTHON, fingerprints_of
-from paxos_ray.machines.classes.upgrade import Comparison
-from paxos_ray.machines.classes.upgrade_history import MigrationRecord, UpgradeHistory
 from paxos_ray.machines.errors import ClassNeeded, MigrationChanged
 from paxos_ray.machines.user_code.digests.fingerprint import base_of, migration_name, own_code
 from paxos_ray.machines.user_code.digests.structural_digest import structural_digest
 from paxos_ray.system.logs import log
+
+if TYPE_CHECKING:
+    from paxos_ray.machines.classes.upgrade import Comparison
+    from paxos_ray.machines.classes.upgrade_history import MigrationRecord, UpgradeHistory
 
 
 class UpgradeRules(NamedTuple):
@@ -111,6 +113,8 @@ def may_have_had(cls: type, current: str, history: UpgradeHistory) -> bool:
 
 def record_of(migrate: Callable[[Any], Any]) -> MigrationRecord:
     """Build the record for a migration."""
+    from paxos_ray.machines.classes.upgrade_history import MigrationRecord
+
     digest = ""
     with suppress(Exception):  # a bound value may have no digest; then only the name counts
         digest = structural_digest(own_code(migrate)).hex()

@@ -14,7 +14,6 @@ from paxos_ray.lines.errors import encode_error
 from paxos_ray.lines.frames import ANSWER, FAILED, HELLO, NOTHING, FrameReader, frame
 from paxos_ray.lines.handshake import CONFIRM_BYTES, HELLO_BYTES, Handshake, new_key
 from paxos_ray.lines.local import listening
-from paxos_ray.lines.tls import server_context
 from paxos_ray.system.files import raise_file_limit
 from paxos_ray.system.resources import reuse_large_buffers
 from paxos_ray.wire.codec import VERSION, set_reply_version
@@ -54,6 +53,8 @@ class LineServer:
         Uses any free port, or one in the inclusive range `ports`. Raises `OSError` if no port is
         available.
         """
+        from paxos_ray.lines.tls import server_context
+
         loop, context = asyncio.get_running_loop(), server_context()
         raise_file_limit()  # each caller takes a descriptor
         reuse_large_buffers()

@@ -31,6 +31,7 @@ LIBRARIES = "charset_normalizer dotenv fastapi fsspec numpy pathspec ray rich ty
 ON_FIRST_USE = """
 agents chaos cli durable.checking hosting http simulation testing island.launch island.recovery
 handles.queue handles.value_type handles.large_map machines.replica.kinds citizen.archiver
+machines.classes.deployed_object citizen.object_process procession.throttle
 durable.source.loading durable.source.selection durable.runtime.detached.detached_steps
 """
 
@@ -64,12 +65,12 @@ def test_a_program_keeps_its_budget_of_modules(program: Program, tmp_path) -> No
     assert 0.85 * program.budget < len(own) <= program.budget
 
 
-def test_standard_objects_need_no_library_that_a_replica_has_not_imported() -> None:
+def test_objects_need_no_library_that_a_replica_has_not_imported() -> None:
     """Its import could fail on a single citizen, while that applies an entry."""
     code = """
 import paxos_ray.machines.replica.replica
 before = set(sys.modules)
-import paxos_ray.machines.replica.kinds
+import paxos_ray.machines.replica.kinds, paxos_ray.machines.classes.missing_class
 print(*{name.partition(".")[0] for name in sys.modules.keys() - before})
 """
     assert run(code).stdout.split() == ["paxos_ray"]

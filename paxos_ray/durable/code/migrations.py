@@ -12,10 +12,9 @@ from contextlib import suppress
 from functools import partial
 from inspect import ismethod
 from types import CodeType, FunctionType, MethodType
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from paxos_ray.durable.code.code_reader import ActorCodeReader, digest_of
-from paxos_ray.durable.code.text_packing import TextPacker
 from paxos_ray.durable.code.versions import can_run_migration
 from paxos_ray.durable.data.deployment_fields import (
     ANY_PYTHON,
@@ -36,9 +35,11 @@ from paxos_ray.machines.user_code.digests.structural_digest import examine_class
 from paxos_ray.machines.user_code.old_formats.bare_code import has_bare_bytecode
 from paxos_ray.machines.user_code.reductions.process_values import reduce_fresh
 from paxos_ray.machines.user_code.stored_code import text_of
-from paxos_ray.machines.user_code.text_loading import TextMigration
 from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import InvalidArgument
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.code.text_packing import TextPacker
 
 Migrate = Callable[[Any], Any]
 
@@ -252,6 +253,8 @@ class MigrationPlan:
 
     def _describe(self, name: str, function: Migrate, given: GivenMigrations) -> Migration:
         """Build the stored record for a migration function. Raises `InvalidClass`."""
+        from paxos_ray.durable.code.text_packing import TextPacker
+
         has_own_name = name == migration_name(function)
         function = _with_code(function)
         source = source_of(self._deployment)
@@ -288,8 +291,12 @@ class MigrationPlan:
 
     def _differs_only_in_form(self, known: Migration, new: Migration, function: Migrate) -> bool:
         """Return whether a migration is unchanged except for a switch to or from source."""
+        from paxos_ray.machines.user_code.text_loading import TextMigration
+
         text = TextMigration.parse(known.packed)
         if (text is None) != (TextMigration.parse(new.packed) is None):
+            from paxos_ray.durable.code.text_packing import TextPacker
+
             with suppress(Exception):  # it can no longer be stored in that form
                 packer = None if text is None else TextPacker(text.packages)
                 digest = self._digest_for(_with_code(function), packer)
@@ -421,6 +428,9 @@ class MigrationPlan:
     def _has_same_code(self, known: Migration, new: Migration, function: Migrate) -> bool:
         if not can_run_migration(known):
             return False
+        from paxos_ray.durable.code.text_packing import TextPacker
+        from paxos_ray.machines.user_code.text_loading import TextMigration
+
         function = _with_code(function)
         try:
             if text := TextMigration.parse(known.packed):

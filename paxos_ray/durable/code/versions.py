@@ -22,7 +22,6 @@ from paxos_ray.durable.data.deployment_fields import (
 )
 from paxos_ray.machines.user_code.old_formats.bare_code import missing_functions
 from paxos_ray.machines.user_code.stored_code import PYTHON
-from paxos_ray.machines.user_code.text_loading import TextMigration
 
 _SUFFIX: Final = "+"
 _MAX_SELECTIONS: Final = 4
@@ -157,5 +156,7 @@ def can_run_migration(migration: Migration) -> bool:
     """Return whether a migration is from this Python, or has all its text."""
     if migration.python in (PYTHON, ANY_PYTHON):
         return True
+    from paxos_ray.machines.user_code.text_loading import TextMigration
+
     text = TextMigration.parse(migration.packed)
     return not missing_functions(migration.packed if text is None else text.pickled)

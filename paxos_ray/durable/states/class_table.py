@@ -7,11 +7,10 @@ from contextlib import suppress
 from functools import reduce
 from importlib import import_module
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from paxos_ray.durable.code.code_reader import digest_of
 from paxos_ray.durable.code.import_guard import import_guard, note_imported
-from paxos_ray.durable.code.ray_ids import RayIds
 from paxos_ray.durable.code.reach import code_in
 from paxos_ray.durable.states.state_pickling import DeployedClassLoader
 from paxos_ray.machines.user_code.annotations import repair_class
@@ -23,6 +22,9 @@ from paxos_ray.machines.user_code.digests.structural_digest import examine_class
 from paxos_ray.machines.user_code.loader import load_class
 from paxos_ray.machines.user_code.reducer import on_loaded
 from paxos_ray.machines.user_code.user_modules import is_user_module
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.code.ray_ids import RayIds
 
 _READ_IN_FULL = (type, FunctionType, dict, list, tuple, set, frozenset)
 _FUNCTIONS = (FunctionType, CACHED)

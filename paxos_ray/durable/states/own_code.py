@@ -36,7 +36,6 @@ from paxos_ray.machines.user_code.checks.shared_values import ClassGuard, Global
 from paxos_ray.machines.user_code.layouts import Layout
 from paxos_ray.machines.user_code.loader import load_class
 from paxos_ray.machines.user_code.outlines import error_stand_in, is_outline
-from paxos_ray.machines.user_code.text_loading import load_migration
 from paxos_ray.machines.user_code.user_modules import MAIN_MODULES, is_user_module
 
 _FUNCTIONS: Final = (FunctionType, CACHED)
@@ -132,6 +131,8 @@ class OwnCode(LoadedCode):
 
     @override
     def load_function(self, packed: bytes) -> Any:
+        from paxos_ray.machines.user_code.text_loading import load_migration
+
         return load_migration(packed, self._load_with_own_classes, vars(builtins))
 
     def _load_with_own_classes(self, packed: bytes) -> Any:

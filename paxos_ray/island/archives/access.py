@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Literal
 
-from paxos_ray.client.times import read_time
 from paxos_ray.core.position import Position
 from paxos_ray.island.archives.history import has_later_restore, is_outdated
 from paxos_ray.island.stored_launch import history_of
@@ -123,6 +122,8 @@ def parse_moment(at: object) -> datetime | Position | None:
     """
     moment: object = native(at)
     if isinstance(moment, str):
+        from paxos_ray.client.times import read_time
+
         try:
             government, slash, entry = moment.partition("/")
             moment = Position(int(government), int(entry)) if slash else read_time(moment)

@@ -32,6 +32,7 @@ from paxos_ray.machines.classes.deployed_class import DeployedClass
 from paxos_ray.machines.classes.recursion import retry_on_recursion_error
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.running_method import RunningMethod
+from paxos_ray.machines.classes.services import OWN_PROCESS_BYTES
 from paxos_ray.machines.classes.timers import TimerOrders
 from paxos_ray.machines.context import within
 from paxos_ray.machines.errors import CannotSnapshot, InvalidArguments, QueryWrites, format_error
@@ -45,9 +46,6 @@ log = logging.getLogger("paxos_ray")
 
 SMALL_BYTES = 1 << 16
 """The largest pickled state that is checkpointed after every call."""
-
-OWN_PROCESS_BYTES = 1 << 20
-"""The checkpoint size above which an object should run in its own process."""
 
 COST_PER_SECOND = 1 << 26
 """Converts a call's duration to a replay cost: roughly the bytes unpickled per second."""

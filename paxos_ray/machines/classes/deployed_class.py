@@ -24,6 +24,7 @@ from paxos_ray.machines.classes.recursion import retry_on_recursion_error
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.running_method import in_replicated_method
 from paxos_ray.machines.errors import (
+    ClassNeeded,
     ConstantChanged,
     InvalidArguments,
     InvalidClass,
@@ -47,6 +48,22 @@ from paxos_ray.machines.user_code.stored_code import PYTHON as PYTHON
 from paxos_ray.machines.user_code.user_modules import including_package_of, is_user_module
 
 log = logging.getLogger("paxos_ray")
+
+
+class ReplayNeedsPython(ClassNeeded):
+    """Stored calls ran on version `python`, and could have other results on this one."""
+
+    def __init__(self, python: str) -> None:
+        super().__init__(
+            f"it contains calls to replicated classes that only Python {python} can repeat, and "
+            f"this is Python {PYTHON}"
+        )
+        self.python = python
+
+
+def has_stored_text(python: str) -> bool:
+    """Return whether a release that stores text runs on this Python version."""
+    return tuple(map(int, python.split("."))) >= (3, 14)
 
 
 class ConstantGuard:

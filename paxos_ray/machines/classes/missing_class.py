@@ -9,7 +9,13 @@ from typing import Any, NoReturn
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.decorators import ARGUMENT_BYTES, ClassOptions
-from paxos_ray.machines.classes.deployed_class import PYTHON, ClassCache, DeployedClass
+from paxos_ray.machines.classes.deployed_class import (
+    PYTHON,
+    ClassCache,
+    DeployedClass,
+    ReplayNeedsPython,
+    has_stored_text,
+)
 from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.services import ObjectServices
@@ -23,17 +29,6 @@ from paxos_ray.machines.user_code.old_formats.bare_code import missing_functions
 from paxos_ray.machines.values.reprs import escaped_lines
 
 log = logging.getLogger("paxos_ray")
-
-
-class ReplayNeedsPython(ClassNeeded):
-    """Stored calls ran on version `python`, and could have other results on this one."""
-
-    def __init__(self, python: str) -> None:
-        super().__init__(
-            f"it contains calls to replicated classes that only Python {python} can repeat, and "
-            f"this is Python {PYTHON}"
-        )
-        self.python = python
 
 
 class MissingClass(DeployedClass):
@@ -165,11 +160,6 @@ def _has_text(snapshot: dict[str, Any]) -> bool:
     return not missing_functions(snapshot["class"]) and all(
         "." not in short_name(n) for n in missing
     )
-
-
-def has_stored_text(python: str) -> bool:
-    """Return whether a release that stores text runs on this Python version."""
-    return tuple(map(int, python.split("."))) >= (3, 14)
 
 
 def _is_missing_module(error: BaseException | None) -> bool:

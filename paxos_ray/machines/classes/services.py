@@ -6,11 +6,16 @@ object does all its work in the calling thread.
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from paxos_ray.machines.classes.call_records import CallOutcome, CallRecord
 from paxos_ray.machines.context import Reading
 from paxos_ray.machines.replies import Reply
+
+if TYPE_CHECKING:
+    from paxos_ray.machines.classes.call_records import CallOutcome, CallRecord
+
+OWN_PROCESS_BYTES = 1 << 20
+"""The checkpoint size above which an object should run in its own process."""
 
 
 class ObjectProcess(Protocol):

@@ -4,14 +4,16 @@ from collections.abc import Generator
 from heapq import nlargest
 from itertools import islice
 from operator import itemgetter
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from paxos_ray.machines.actors.store import ActorStore
-from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.operations import encode_full
 from paxos_ray.machines.paging.weighing import Weighing
 from paxos_ray.machines.replica.registry import ObjectRegistry
 from paxos_ray.machines.standard.base import Standard
+
+if TYPE_CHECKING:
+    from paxos_ray.machines.classes.deployed_object import DeployedObject
 
 MAX_LISTED: Final = 100
 """The number of objects whose sizes are reported."""

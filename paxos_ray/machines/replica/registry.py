@@ -12,19 +12,8 @@ from paxos_ray.machines.actors.schema.turn_keys import is_turn_key
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.call_shapes import shapes_of
 from paxos_ray.machines.classes.deployed_class import ClassCache, DeployedClass
-from paxos_ray.machines.classes.deployed_object import DeployedObject
-from paxos_ray.machines.classes.missing_class import ObjectWithoutClass, restored
 from paxos_ray.machines.classes.recorded_failures import Failures
 from paxos_ray.machines.classes.services import ObjectServices
-from paxos_ray.machines.classes.upgrade import (
-    Successor,
-    compare,
-    difference_from,
-    moved_classes,
-    other_code,
-    text_digest,
-)
-from paxos_ray.machines.classes.upgrade_history import MigrationRecord, UpgradeHistory
 from paxos_ray.machines.context import ClockSetting, Context, Reading
 from paxos_ray.machines.errors import (
     AlreadyDeployed,
@@ -57,6 +46,10 @@ from paxos_ray.machines.user_code.old_formats.bare_code import has_bare_bytecode
 from paxos_ray.machines.values.argument_kinds import rows_of
 
 if TYPE_CHECKING:
+    from paxos_ray.machines.classes.deployed_object import DeployedObject
+    from paxos_ray.machines.classes.missing_class import ObjectWithoutClass
+    from paxos_ray.machines.classes.upgrade import Successor
+    from paxos_ray.machines.classes.upgrade_history import MigrationRecord
     from paxos_ray.machines.standard.rate_limiter import RateLimiter
 
 DEPLOYED = "object"
@@ -327,6 +320,9 @@ class ObjectRegistry:
     def _change_registry(self, method: str, arguments: tuple[Any, ...], context: Context) -> Reply:
         if context.level >= Feature.DURABLE_ACTORS and kind_in_name(method) == "messages":
             return Reply(OK, self.messages.waiting.apply(method, arguments, context))
+        if method in ("upgrade", "note_migration"):
+            from paxos_ray.machines.classes.upgrade import Successor
+            from paxos_ray.machines.classes.upgrade_history import MigrationRecord
         match method, arguments:
             case "create", (str(name), str(kind)) if name:
                 return Reply(OK, self._create(name, kind, context.level))
@@ -414,11 +410,15 @@ class ObjectRegistry:
     ) -> Reply:
         if name in self._kinds:
             existing = self._existing_deployed(name)
-            if isinstance(existing, ObjectWithoutClass):
-                raise existing.needs_class()
+            if name in self.without_class:
+                raise self.without_class[name].needs_class()
             if existing.code.fingerprint == fingerprint:
                 return Reply(OK, False)
+            from paxos_ray.machines.classes.upgrade import difference_from, other_code
+
             raise other_code(name, difference_from(existing.code, packed))
+        from paxos_ray.machines.classes.deployed_object import DeployedObject
+
         check_quota(context)
         guarded = context.level >= Feature.CONSTANT_GUARD
         code = self._classes.load(fingerprint, packed, guarded=guarded)
@@ -433,9 +433,11 @@ class ObjectRegistry:
 
         The reply's value is False if the object already has the new class.
         """
+        from paxos_ray.machines.classes.upgrade import moved_classes, text_digest
+
         existing = self._existing_deployed(name)
         fingerprint = existing.code.fingerprint
-        if fingerprint == successor.fingerprint and not isinstance(existing, ObjectWithoutClass):
+        if fingerprint == successor.fingerprint and name not in self.without_class:
             gains_text = context.level >= Feature.FUNCTION_TEXT and (
                 has_bare_bytecode(existing.code.packed) and not has_bare_bytecode(successor.packed)
             )
@@ -517,13 +519,15 @@ class ObjectRegistry:
                 return {"kind": self._kinds[name], **description}
             case "compare", (str(name), str(fingerprint), bytes(packed)):
                 existing = self._existing_deployed(name)
+                from paxos_ray.machines.classes.upgrade import compare, text_digest
+
                 comparison = compare(existing.code, existing.catalogue, fingerprint, packed)
                 former = existing.upgrades.former
                 is_former = comparison == "different" and former and text_digest(packed) in former
                 return "former" if is_former else comparison
             case "upgrades", (str(name),):
                 existing = self._existing_deployed(name)
-                if isinstance(existing, ObjectWithoutClass):  # any code for this Python will do
+                if name in self.without_class:  # any code for this Python will do
                     return existing.upgrades._replace(former=()).plain()
                 return existing.upgrades.plain()
             case "shapes", (str(name),):
@@ -559,7 +563,9 @@ class ObjectRegistry:
     def _add(self, name: str, kind: str, machine: Any) -> None:
         self._kinds[name] = kind
         self._note_change(name)
-        if isinstance(machine, DeployedObject):
+        if kind == DEPLOYED:
+            from paxos_ray.machines.classes.missing_class import ObjectWithoutClass
+
             machine.failures = self.failures
             self.messages.sent.extend(machine.sent)  # sent by its constructor
             machine.sent = self.messages.sent
@@ -734,6 +740,9 @@ class ObjectRegistry:
                     )
                     continue
                 if kind == DEPLOYED:
+                    from paxos_ray.machines.classes.missing_class import restored
+                    from paxos_ray.machines.classes.upgrade_history import UpgradeHistory
+
                     deployed = restored(name, state, self._classes, self.services)
                     deployed.upgrades = UpgradeHistory.parse(state.get("upgrades", ((), ())))
                     self._add(name, kind, deployed)

@@ -5,15 +5,13 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.actors.store import ActorStore
-from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.machines.classes.deployed_object import DeployedObject
-from paxos_ray.machines.classes.missing_class import ReplayNeedsPython
+from paxos_ray.machines.classes.deployed_class import PYTHON, ReplayNeedsPython
 from paxos_ray.machines.classes.recorded_failures import Failures
 from paxos_ray.machines.classes.services import ObjectServices
 from paxos_ray.machines.context import ClockSetting, Context, Event, Reading
@@ -51,6 +49,9 @@ from paxos_ray.machines.standard.rate_clock import ClockJump, RateClock
 from paxos_ray.machines.stored.tables import Checkpoint, StoredTables
 from paxos_ray.machines.values.digest import digest, digesting, run_steps
 from paxos_ray.machines.values.paged_snapshot import snapshot_level
+
+if TYPE_CHECKING:
+    from paxos_ray.machines.classes.deployed_object import DeployedObject
 
 _VERSIONS = {1: 2, 2: 3}
 """The snapshot version for each feature level. Levels 3 and later use `_VERSION`.

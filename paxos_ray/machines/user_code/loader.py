@@ -15,7 +15,6 @@ from weakref import WeakSet
 from paxos_ray.machines.user_code.applications import Key
 from paxos_ray.machines.user_code.layouts import CLASS_MAKERS
 from paxos_ray.machines.user_code.old_formats.bare_code import load_bare_code
-from paxos_ray.machines.user_code.old_formats.generated_methods import regenerate_methods
 
 CODE_MARK: Final = b"cloudpickle"
 """Part of every pickle that needs `find_global`. Other pickles can use `pickle.loads`."""
@@ -52,6 +51,8 @@ def find_global(find: Find, module: str, name: str) -> Any:
 
 
 def _fill_class(fill: Callable[[type, Any], Any], cls: type, state: Any) -> type:
+    from paxos_ray.machines.user_code.old_formats.generated_methods import regenerate_methods
+
     fill(cls, state)
     regenerate_methods(cls)
     return cls
