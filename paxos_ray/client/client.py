@@ -92,7 +92,7 @@ class Client(IslandClient):
             `LevelGate`.
         subscriptions: Passed by an island embedded in this process, which closes the client when it
             stops.
-        directory: The real path of an embedded island's directory.
+        location: The real path of an embedded island's directory.
     """
 
     is_in_host = False

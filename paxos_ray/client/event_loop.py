@@ -4,19 +4,18 @@ All clients in a process share one loop, which owns their state. Other threads o
 wake the loop. As a result, no locks are needed, and neither Ctrl-C nor a finalizer can interrupt an
 update halfway through.
 
-Pauses the clients' event loop between two callbacks while another thread forks.
-
-A child inherits the locks that other threads hold, and nothing releases them. A client that is
-connecting takes some that the child needs for its own connection: those of the modules that it
-imports, and those of OpenSSL and the resolver.
+That loop pauses between two callbacks while another thread forks. A child inherits the locks that
+other threads hold, and nothing releases them. A client that is connecting takes some that the child
+needs for its own connection: those of the modules that it imports, and those of OpenSSL and the
+resolver.
 """
 
 import asyncio
 import atexit
-import contextlib
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import Context
 from typing import Any
 
 from paxos_ray.retry import Deadline
@@ -73,6 +72,11 @@ def shared_loop() -> asyncio.AbstractEventLoop:
         return _shared[0]
 
 
+def call_soon(work: Callable[..., object], *arguments: Any) -> None:
+    """Schedule work on the clients' loop, without the caller's step or actor context."""
+    shared_loop().call_soon_threadsafe(work, *arguments, context=Context())
+
+
 def set_outcome[T](future: asyncio.Future[T], result: Any, error: BaseException | None) -> None:
     """Set a future's result or exception, unless the future was cancelled."""
     if future.done():
@@ -96,7 +100,7 @@ async def in_thread[T](work: Callable[..., T], *arguments: Any) -> T:
             outcome = work(*arguments), None
         except BaseException as error:  # noqa: BLE001 - re-raised where the result is awaited
             outcome = None, error  # type: ignore[assignment]
-        with contextlib.suppress(RuntimeError):  # the loop may already be closed
+        with suppress(RuntimeError):  # the loop may already be closed
             loop.call_soon_threadsafe(set_outcome, future, *outcome)
         del outcome, future  # avoid a cycle: an exception's traceback references this frame
 
@@ -149,7 +153,8 @@ def _forget_loops() -> None:
     """Discard the loops in a forked child, where no threads run them."""
     _shared.clear()
     _running.clear()
-    _forget_pause()
+    _delays.clear()
+    vars(_fork).clear()
 
 
 def _end_loops() -> None:
@@ -158,7 +163,7 @@ def _end_loops() -> None:
     _ending = True
     deadline = Deadline(EXIT_TIMEOUT_S)
     for loop, _ in _running:
-        with contextlib.suppress(RuntimeError):  # the loop is closed
+        with suppress(RuntimeError):  # the loop is closed
             loop.call_soon_threadsafe(loop.stop)
     for _, thread in _running:
         thread.join(deadline.left_s())
@@ -197,12 +202,6 @@ def _resume_loops() -> None:
     """Let the loop continue in the parent."""
     if (has_forked := vars(_fork).pop("has_forked", None)) is not None:
         has_forked.set()
-
-
-def _forget_pause() -> None:
-    """Discard the parent's state in a child."""
-    vars(_fork).clear()
-    _delays.clear()
 
 
 on_fork(ForkStep.THREADS, before=_pause_for_fork, in_parent=_resume_loops, in_child=_forget_loops)

@@ -5,15 +5,15 @@ Like a log entry, a value counts as stored once more than half of the voters hav
 
 import random
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any
 
 from paxos_ray.client.interfaces import CallFailed, RemoteCall, ValueStores
 from paxos_ray.client.outages import timed_out
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import StorageError
-from paxos_ray.wire.large_values import Content, digest_of
+from paxos_ray.wire.large_values import Content, JoinedValue, digest_of
 
 PATIENCE_S = 10.0
 """How long a reader waits for a citizen that has the value, in seconds."""
@@ -23,15 +23,6 @@ PIECES_AHEAD = 4
 
 _CALL_TIMEOUT_S = 5.0  # for a small response
 _PIECE_TIMEOUT_S = 30.0
-
-
-class Sendable(Protocol):
-    """A serialized value, either a `PackedValue` or read from a file."""
-
-    content: Content
-
-    def pieces(self) -> Iterator[bytes]:
-        """Yield the pieces in order."""
 
 
 class CallDeadline:
@@ -94,7 +85,7 @@ def prolong(value_stores: ValueStores, contents: Iterable[Content], deadline: Ca
             value_stores.has(id, content)
 
 
-def send(value_stores: ValueStores, packed: Sendable, deadline: CallDeadline) -> bool:
+def send(value_stores: ValueStores, packed: JoinedValue, deadline: CallDeadline) -> bool:
     """Send a value to the voters that are missing it and return whether it is now stored.
 
     Raises `StorageError` if too few voters have space for it.

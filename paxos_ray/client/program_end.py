@@ -1,20 +1,16 @@
 """What happens when a program exits: daemon threads go quiet, and a child's sessions end.
 
-Keeps daemon threads quiet while the program exits.
-
 At exit, the clients end their sessions and close, which fails every pending call. The threads that
 made those calls are about to be killed, and should neither print the error nor catch it and call
 again. They do not receive results either, because a result could reveal that the session's locks
 and requests are gone. The threads are terminated rather than blocked, because an exit handler may
 join them.
 
-Ends a child process's sessions if it exits without running exit handlers.
-
-A forked `multiprocessing` child runs its finalizers, shuts down its thread pools, joins its threads
-and calls `os._exit`. Its sessions must outlast those threads, but a finalizer that joined them
-would hang on an idle pool. The finalizer therefore leaves the work to one more thread, which Python
-joins like the others. The program's own threads must not wait for that one, so it poses as a
-daemon.
+A forked `multiprocessing` child runs no exit handlers. It runs its finalizers, shuts down its
+thread pools, joins its threads and calls `os._exit`. Its sessions must outlast those threads, but a
+finalizer that joined them would hang on an idle pool. The finalizer therefore leaves the work to
+one more thread, which Python joins like the others. The program's own threads must not wait for
+that one, so it poses as a daemon.
 
 A child in Celery's prefork pool sends a signal and calls `os._exit`, without joining its threads.
 """

@@ -26,24 +26,20 @@ def display(task: str, show: bool | None) -> Iterator[Callable[[str], None]]:
     if console.is_terminal or console.is_jupyter:
         with console.status(task) as status:
             yield lambda text: status.update(f"{task}: {text}")
-    else:
-        yield _ProgressLines(task).report
+        return
+    printed: str | None = None
+    due = real_time.monotonic()
 
-
-class _ProgressLines:
-    """Prints a line when the progress changes, since a file or pipe cannot show a spinner."""
-
-    def __init__(self, task: str) -> None:
-        self._task = task
-        self._printed: str | None = None
-        self._due = real_time.monotonic()
-
-    def report(self, text: str) -> None:
+    def print_line(text: str) -> None:
+        """Print a line when the progress changes, since a file or pipe cannot show a spinner."""
+        nonlocal printed, due
         now = real_time.monotonic()
-        if text == self._printed or now < self._due:
+        if text == printed or now < due:
             return
-        self._printed = text
-        self._due = now + LINE_INTERVAL_S
+        printed = text
+        due = now + LINE_INTERVAL_S
         with contextlib.suppress(OSError):  # a closed pipe must not interrupt the operation
-            sys.stderr.write(f"{escaped(self._task)}: {escaped(text)}\n")
+            sys.stderr.write(f"{escaped(task)}: {escaped(text)}\n")
             sys.stderr.flush()
+
+    yield print_line

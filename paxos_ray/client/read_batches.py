@@ -1,7 +1,7 @@
 """Queues and batches for the reads that a client sends directly to citizens."""
 
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, get_args
 
@@ -43,9 +43,9 @@ class ReadReplica:
 
 
 class ReadReplicas:
-    """Chooses which citizen serves the next read.
+    """Chooses which citizen in the latest roster serves the next read.
 
-    The citizens in the latest roster. `directory` tracks which ones to avoid.
+    `directory` tracks which ones to avoid.
     """
 
     def __init__(self, directory: CitizenDirectory) -> None:
@@ -177,16 +177,6 @@ class BatchCall(NamedTuple):
     batch: ReadBatch
     reads: list[Read]  # the batch's reads when it was sent
     deadline: float
-
-
-def first_answers(replies: Iterable[tuple[Read, Reply]]) -> list[tuple[Read, Reply]]:
-    """Mark the reads that were still pending as answered and return them with their replies."""
-    first = []
-    for read, reply in replies:
-        if not read.answered:
-            read.answered = True
-            first.append((read, reply))
-    return first
 
 
 def is_unknown(reply: Reply) -> bool:

@@ -29,7 +29,6 @@ from paxos_ray.client.read_batches import (
     ReadQueue,
     ReadReplica,
     ReadReplicas,
-    first_answers,
     is_unknown,
 )
 from paxos_ray.client.response import Response
@@ -240,7 +239,7 @@ class ReplicaReads:
         def done(answer: ClientAnswer) -> None:
             answered = list(zip(reads, decode_replies(answer.replies), strict=True))
             self._at_leader = None
-            self._deliver(first_answers(answered))
+            self._deliver(answered)
             self._wake()
 
         def failed(error: Exception) -> None:
@@ -302,7 +301,7 @@ class ReplicaReads:
             if in_time:
                 self._queues["session"].waiting.extend(premature)
         self.saw(answer.position)
-        self._deliver(first_answers(answered))
+        self._deliver(answered)
         return call.reads[len(replies) :]
 
     def _retry(self, call: BatchCall, unanswered: list[Read]) -> None:
@@ -320,11 +319,14 @@ class ReplicaReads:
             log.warning("island %s, citizen %s: %s", self._island, replica.id, error)
         self._replicas.avoid(replica, silent=False)
 
-    def _deliver(self, answered: list[tuple[Read, Reply]]) -> None:
-        for read, reply in answered:
+    def _deliver(self, replies: list[tuple[Read, Reply]]) -> None:
+        """Deliver the replies to the reads that are still pending."""
+        first = [(read, reply) for read, reply in replies if not read.answered]
+        for read, reply in first:
+            read.answered = True
             deliver(read.response, reply)
-        if answered:
-            self._access.leave(sum(read.response.weight for read, _ in answered), len(answered))
+        if first:
+            self._access.leave(sum(read.response.weight for read, _ in first), len(first))
 
     # -- the citizens -------------------------------------------------------------------------
 

@@ -70,11 +70,8 @@ type Answered = tuple[Response[Any], Reply]
 
 def value_for(response: Response[Any], reply: Reply) -> Any:
     """Decode a reply's value using the classes of the code that made the call."""
-    token = receiver.set(response.receiver)
-    try:
+    with receiver.set(response.receiver):
         return value_of(reply)
-    finally:
-        receiver.reset(token)
 
 
 def deliver(response: Response[Any], reply: Reply) -> None:

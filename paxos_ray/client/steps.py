@@ -95,8 +95,6 @@ def repeater_for(operation: Operation) -> Callable[[], bool] | None:
 def lend[C](client: C) -> C:
     """Return a reference to a client that remembers the current context variables.
 
-    Lets a handle that a method or a step obtained act for it in other threads.
-
     A thread does not inherit context variables, so its calls would get no idempotency keys. The
     handles from `context().island` therefore have their own reference to the client, by which they
     find the variables of the code that obtained them, as long as that code is running.
@@ -141,9 +139,8 @@ def is_repeating(client: Any) -> bool:
 def warn_of_repeat(client: Any, callee: str, option: str = "idempotency_key") -> None:
     """During a re-execution, warn that this thread is about to call `callee` without `option`.
 
-    Warns when a re-executed method or step makes a change that has no automatic idempotency key.
-
-    There is no way to tell whether the earlier execution reached the same call.
+    Call this for a change that has no automatic idempotency key. There is no way to tell whether
+    the earlier execution reached the same call.
     """
     repeat = _current_repeat(client)
     risk = f"calls {callee} without {option}, so the call may be applied twice"
@@ -179,5 +176,5 @@ def _current_repeat(client: Any) -> Repeat | TaskOrigin | None:
 
 @lru_cache(maxsize=1_000)
 def log_once(text: str) -> None:
-    """Log a warning once from a Ray task, which has no host to log it."""
+    """Log a warning once, from code that has no host to do that, such as a Ray task."""
     logging.getLogger("paxos_ray").warning("%s", text)

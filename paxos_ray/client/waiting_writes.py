@@ -8,12 +8,11 @@ write can then no longer be applied before it, so the rejected write fails.
 
 import threading
 from collections.abc import Callable, Hashable
-from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.event_loop import call_soon, shared_loop
 from paxos_ray.client.flow_control import FlowControl
 from paxos_ray.client.response import Response
 from paxos_ray.machines.errors import IslandFull, TurnCancelled, island_full
@@ -146,7 +145,7 @@ class WaitingWrites:
     def _begin_waiting(self, target: Hashable, queue: _Queue) -> Backoff:
         if queue.backoff is None:
             queue.backoff = Backoff(*_BACKOFF_S)
-            shared_loop().call_soon_threadsafe(self._check, target, queue, context=Context())
+            call_soon(self._check, target, queue)
         return queue.backoff
 
     def _check(self, target: Hashable, queue: _Queue) -> None:

@@ -21,7 +21,6 @@ if TYPE_CHECKING:  # `lazy.export` reads these imports
     from paxos_ray.handles.objects import upgrade as upgrade
     from paxos_ray.handles.queue import Queue as Queue
     from paxos_ray.handles.rate_limiter import RateLimiter as RateLimiter
-    from paxos_ray.handles.retiring import retire_any as retire_any
     from paxos_ray.handles.sequence import Sequence as Sequence
     from paxos_ray.handles.set import Set as Set
     from paxos_ray.handles.shares import Share as Share

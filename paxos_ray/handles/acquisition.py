@@ -74,7 +74,11 @@ class GrantingHandle(StandardObject):
 
 
 class Request(NamedTuple):
-    """The call that makes a request, and the call that confirms it. See `RequestSpec.calls`."""
+    """The call that makes a request, and the call that confirms it.
+
+    `confirm` is None unless a grant must be confirmed after a wait. Apart from confirming, it
+    behaves like `cancel`.
+    """
 
     ask: StandardCall[Any, Any]
     arguments: tuple[Any, ...]
@@ -98,9 +102,6 @@ class RequestSpec[T]:
 
     If so, it is safe to repeat the request after the session has ended.
     """
-
-    has_offers: ClassVar[bool] = False
-    """Whether the object can pass over a waiter that does not confirm its grant in time."""
 
     timeout_message = "not granted in time"
     """The message to use for `TimedOut`."""
@@ -145,17 +146,12 @@ class RequestSpec[T]:
         """The call that releases a grant after its caller has stopped waiting."""
         return self.give_back
 
-    def calls(self) -> tuple[StandardCall[Any, Any], StandardCall[Any, Any] | None]:
-        """Return the call that makes the request and the call that confirms it.
+    def request(self, may_wait: bool, claim_ms: int) -> Request:
+        """Return the next request to make.
 
-        The second call is None unless a grant must be confirmed after a wait. Apart from
-        confirming, it behaves like `cancel`.
+        An object that makes offers passes over a waiter that confirms none within `claim_ms`.
         """
-        return self.ask, None
-
-    def lapsing_request(self, claim_ms: int) -> Request:
-        """Return the form of the request that may be passed over. See `has_offers`."""
-        raise NotImplementedError
+        return Request(self.ask, self.arguments(may_wait), None)
 
     def accept(self, answer: tuple[Any, ...], status: RequestStatus) -> Steps[RequestStatus | None]:
         """Validate a grant before returning it to the caller.
@@ -212,14 +208,9 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
     client, claim_ms = spec.handle.client, CLAIM_MS
     try:
         while True:
-            request, confirm = spec.calls()
             lease = Lease.starting_now(spec.lease_ms)
             may_wait = yield from has_time()
-            # On a test island, time would pass faster than a waiter can claim its offer.
-            if may_wait and spec.has_offers and client.link.has_real_time:
-                request, arguments, confirm = spec.lapsing_request(claim_ms)
-            else:
-                arguments = spec.arguments(may_wait)
+            request, arguments, confirm = spec.request(may_wait, claim_ms)
             response = yield from send(request, *arguments)
             kept = None
             if spec.is_kept_alive and spec.lease_ms is not None:
@@ -237,20 +228,21 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
                 except NotHeld:
                     if answer[0] or not spec.is_kept_alive:
                         raise
-                    status = _pass_over(spec, answer[1])
+                    status = PASSED_OVER  # it ended before its first renewal, so ask again
+                    _forget(spec, answer[1])
                 else:
                     return answer, accepted.payload
             elif status is LOST and spec.is_kept_alive:
                 if lease.left_s(1.0) < 0 or not client.link.has_real_time:  # it may have expired
-                    status = _pass_over(spec, answer[1])
+                    status = PASSED_OVER
+                    _forget(spec, answer[1])
             response = None
             if status is PASSED_OVER:  # a slow connection or a busy process needs more time
                 claim_ms = min(2 * claim_ms, _MAX_CLAIM_MS)
             if status is LOST:
                 raise NotHeld(f"{spec.handle!r}: request {answer[1]} is no longer held or waiting")
             if status is OBJECT_RETIRED:
-                if (grant := Grant.find(spec.handle.client, _id_of(spec, answer[1]))) is not None:
-                    grant.forget()
+                _forget(spec, answer[1])
                 raise NotHeld(f"{spec.handle!r}: retired while request {answer[1]} was waiting")
             # If the session had already ended, the request was never queued, so retry it once.
             if status is WAITING or ((tried or answer) and not (yield from has_time())):
@@ -271,11 +263,10 @@ def _id_of(spec: RequestSpec[Any], number: int) -> GrantId:
     return GrantId(spec.handle.machine.kind, spec.handle.name, number)
 
 
-def _pass_over(spec: RequestSpec[Any], number: int) -> RequestStatus:
-    """Give up a grant that ended before its first renewal. Its waiter loses only its place."""
+def _forget(spec: RequestSpec[Any], number: int) -> None:
+    """Give up a grant that its caller never received."""
     if (grant := Grant.find(spec.handle.client, _id_of(spec, number))) is not None:
         grant.forget()
-    return PASSED_OVER
 
 
 def _start_holding(

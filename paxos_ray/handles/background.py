@@ -1,15 +1,14 @@
 """Calls that the client's loop makes for a caller that is busy or has stopped waiting."""
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import closing, suppress
-from contextvars import Context
 from math import inf
 from typing import Any, Final
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.event_loop import call_soon, shared_loop
 from paxos_ray.client.flow_control import weigh
 from paxos_ray.client.response import Response
 from paxos_ray.handles.grants import SESSION_ENDED, UNEXPLAINED, Grant, GrantCall, GrantId
@@ -46,8 +45,6 @@ class KeptLease:
     request from the moment it is sent, and bypasses flow control. Renewals continue until a release
     is answered, because the release waits behind the process's earlier writes.
 
-    One request whose lease is kept alive, from its call until its grant ends.
-
     Args:
         request: The response to the call that made the request.
         confirm: The call that claims a grant after a wait, if the object needs one.
@@ -73,7 +70,7 @@ class KeptLease:
         self._waiting_loop = callers_loop()  # None once the caller has the grant
         self._news: Response[None] = Response()  # completed and replaced at each change
         if self._client.link.has_real_time:
-            shared_loop().call_soon_threadsafe(self._start, request, context=Context())
+            call_soon(lambda: spawn(self._maintain(request)))
 
     # -- in the caller ------------------------------------------------------------------------
 
@@ -115,9 +112,6 @@ class KeptLease:
         )
 
     # -- in the client's loop -----------------------------------------------------------------
-
-    def _start(self, request: Response[Any]) -> None:
-        spawn(self._maintain(request))
 
     async def _maintain(self, request: Response[Any]) -> None:
         try:
@@ -184,11 +178,7 @@ class KeptLease:
     async def _write(self, operation: Operation) -> Any:
         """Make a call and return its result. A waiting caller is told of an outage."""
         response = write_first(self._client, operation)
-        while True:
-            try:
-                return await response
-            except NoQuorum as error:
-                self._news.interrupt(error)
+        return await await_answer(response, lambda error: self._news.interrupt(error))
 
     def _tell_caller(self) -> None:
         news, self._news = self._news, Response()
@@ -211,7 +201,7 @@ def let_expire(grant: Grant, holder: str) -> None:
                 "in a `with` block"
             )
 
-    shared_loop().call_soon_threadsafe(expire, context=Context())
+    call_soon(expire)
 
 
 def in_background(work: Coroutine[Any, Any, object]) -> None:
@@ -255,13 +245,15 @@ def _closing_error(client: Client) -> Exception:
     return client.closed_by.with_traceback(None)
 
 
-async def await_answer[T](response: Response[T]) -> T:
+async def await_answer[T](
+    response: Response[T], on_outage: Callable[[NoQuorum], object] = bool
+) -> T:
     """Return the call's result, continuing to wait while the island has no majority."""
     while True:
         try:
             return await response
-        except NoQuorum:
-            continue
+        except NoQuorum as error:
+            on_outage(error)
 
 
 async def call_until_answered[T](call: StandardCall[Any, T], *arguments: Any) -> T:

@@ -49,7 +49,6 @@ class TakeRequest[V = Any](RequestSpec[Taken[V]]):
     """Describes how `Queue.take` requests an item."""
 
     handle: Any  # the `Queue`, without `of`: only `accept` decodes
-    has_offers = True
     timeout_message = "there was no item in time"
 
     def __init__(
@@ -67,14 +66,14 @@ class TakeRequest[V = Any](RequestSpec[Taken[V]]):
         undo: StandardCall[Any, Any] = self.handle.untake
         return undo
 
-    def calls(self) -> tuple[StandardCall[Any, Any], StandardCall[Any, Any] | None]:
-        """See `RequestSpec.calls`."""
-        return self.handle._claim, self.handle._confirm  # noqa: SLF001 - part of the handle
-
-    def lapsing_request(self, claim_ms: int) -> Request:
-        """See `RequestSpec.lapsing_request`."""
-        ask, confirm = self.handle._await_offer, self.handle._confirm_offer  # noqa: SLF001
-        return Request(ask, (claim_ms, self._requested_ms), confirm)
+    def request(self, may_wait: bool, claim_ms: int) -> Request:
+        """See `RequestSpec.request`."""
+        queue = self.handle
+        # On a test island, time would pass faster than a waiter can claim its offer.
+        if may_wait and queue.client.link.has_real_time:
+            arguments = claim_ms, self._requested_ms
+            return Request(queue._await_offer, arguments, queue._confirm_offer)  # noqa: SLF001
+        return Request(queue._claim, self.arguments(may_wait), queue._confirm)  # noqa: SLF001
 
     def accept(self, answer: tuple[Any, ...], status: RequestStatus) -> Steps[RequestStatus | None]:
         """Decode the item. See `RequestSpec.accept`.

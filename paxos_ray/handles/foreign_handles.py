@@ -5,17 +5,17 @@ same name on that island. Citizens cannot reject such handles, because after a r
 different name, an object's own handles look foreign too. The caller can tell the difference.
 """
 
-from functools import lru_cache, partial
+from functools import partial
 from os.path import isabs
 from typing import Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandClient, IslandId
+from paxos_ray.client.steps import log_once
 from paxos_ray.machines.classes.running_method import in_workflow
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.user_code.by_value import pack_with_code, refuse_object_ref
 from paxos_ray.machines.user_code.reducer import Reduce
-from paxos_ray.system.logs import log
 
 
 class ForeignHandle(Exception):
@@ -54,7 +54,7 @@ def _check_handle(client: Client, name: str, value: Any) -> None:
         "call the other island from a workflow's step"
     )
     if in_workflow() or _may_be_same(client.island_id, value.island_id):
-        _warn_once(text)
+        log_once(text)
     else:
         raise ForeignHandle(text)
 
@@ -62,8 +62,3 @@ def _check_handle(client: Client, name: str, value: Any) -> None:
 def _may_be_same(one: IslandId, other: IslandId) -> bool:
     """Return whether two different IDs may be two ways to reach one island, as by a gateway."""
     return one.name == other.name and not (isabs(one.location) and isabs(other.location))
-
-
-@lru_cache(maxsize=256)
-def _warn_once(text: str) -> None:
-    log.warning("%s", text)

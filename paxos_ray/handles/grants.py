@@ -7,14 +7,13 @@ a holder that passed `on_lost`, `loss_watch` also watches the island.
 import asyncio
 import os
 from collections.abc import Callable
-from contextvars import Context
 from functools import lru_cache
 from math import inf
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client import program_end
 from paxos_ray.client.client import Client
-from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.event_loop import call_soon, shared_loop
 from paxos_ray.client.live_iterator import LONG_S
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import ClientSession
@@ -164,7 +163,7 @@ class Grant:
             what = "its request for" if self.is_waiting else ""
             self._warn(f"has lost {what}".strip(), reason)
             if self.on_lost is not None:
-                _call_soon(self._notify)
+                call_soon(self._notify)
 
     def session_ended(self, error: Exception | None) -> None:
         """See `SessionGrant.session_ended`."""
@@ -185,7 +184,7 @@ class Grant:
         """Update the timer and the watch after a change. Safe to call from any thread."""
         has_timer = self.on_lost or self.renewals or self._timer or self.lease.length_s < inf
         if has_timer or self.watch or self.renewing:
-            _call_soon(self._check)
+            call_soon(self._check)
 
     def _warn(self, what: str, reason: str) -> None:
         if not program_end.is_ending():
@@ -334,8 +333,3 @@ class GrantCall:
 
     def _track(self, number: int) -> Grant | None:
         return Grant.track(self._client, self._id(number), self._lease)
-
-
-def _call_soon(work: Callable[[], None]) -> None:
-    """Schedule work on the event loop, without the caller's step or actor context."""
-    shared_loop().call_soon_threadsafe(work, context=Context())

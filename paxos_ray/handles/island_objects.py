@@ -15,11 +15,11 @@ from paxos_ray.handles.counter import Counter
 from paxos_ray.handles.log_stream import AHEAD_BYTES, Stream
 from paxos_ray.handles.upgrade_rules import UpgradeRules
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
-from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.errors import InvalidArguments, UnknownObject
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, text
 
-_CONFIGURE_TIMEOUT_S = DefaultLimit(120)
+_TIMEOUT_S = DefaultLimit(120)
 
 
 def check_quota_bytes(quota_bytes: object) -> int | None:
@@ -281,15 +281,6 @@ class IslandObjects:
         """
         return handles.find(self._client, name, cls)
 
-    def handle(self, name: str, about: Mapping[str, Any]) -> handles.Handle[Any]:
-        """Return a handle to a deployed object without contacting the island.
-
-        Args:
-            name: The object's name.
-            about: The island's description of the object's class and methods.
-        """
-        return handles.Handle(self._client, name, about)
-
     def objects(self, timeout_s: Duration = 120.0) -> dict[str, str]:
         """List the island's objects.
 
@@ -324,7 +315,12 @@ class IslandObjects:
             raise InvalidArgument(
                 f"the name {name!r} is reserved: retire a large map by its own name"
             )
-        handles.retire_any(self._client, name)
+        try:
+            handles.retire(self._client, name)
+        except UnknownObject:  # some kinds are stored in maps with other names
+            was_retired = _retire_large_map(self._client, name) or _retire_share(self._client, name)
+            if not was_retired:
+                raise
 
     def set_quota(self, quota_bytes: int | None, *, timeout_s: Duration = 30.0) -> None:
         """Set or remove the limit on the size of the island's state.
@@ -454,7 +450,7 @@ class IslandObjects:
         """
         semaphore = handles.Semaphore(self._client, name)
         if permits is not None:
-            semaphore.configure.remote(permits).result(_CONFIGURE_TIMEOUT_S)
+            semaphore.configure.remote(permits).result(_TIMEOUT_S)
         return semaphore
 
     def rate_limiter(
@@ -480,7 +476,7 @@ class IslandObjects:
         """
         limiter = handles.RateLimiter(self._client, name)
         if rate is not None and (period_s is not None or isinstance(rate, Mapping | tuple)):
-            limiter.configure.remote(rate, period_s).result(_CONFIGURE_TIMEOUT_S)
+            limiter.configure.remote(rate, period_s).result(_TIMEOUT_S)
         elif rate is not None or period_s is not None:
             raise InvalidArguments(
                 f"rate and period_s go together, as in rate_limiter({name!r}, 5, period_s=1)"
@@ -534,9 +530,9 @@ class IslandObjects:
         """
         queue: handles.Queue[Any] = handles.Queue(self._client, name, of)
         if attempts is not None:
-            queue.limit_attempts.remote(attempts).result(_CONFIGURE_TIMEOUT_S)
+            queue.limit_attempts.remote(attempts).result(_TIMEOUT_S)
         if limit is not None:
-            queue.configure.remote(limit).result(_CONFIGURE_TIMEOUT_S)
+            queue.configure.remote(limit).result(_TIMEOUT_S)
         return queue
 
     def sequence(self, name: str) -> handles.Sequence:
@@ -572,3 +568,20 @@ class IslandObjects:
             of: The value type. See `map`.
         """
         return handles.Set(self._client, name, of)
+
+
+def _retire_large_map(client: Client, name: str) -> bool:
+    large_map = handles.LargeMap(client, name)
+    if not large_map.count(timeout_s=_TIMEOUT_S):
+        return False  # `clear` would create the map that stores the keys
+    large_map.clear(timeout_s=_TIMEOUT_S)
+    return True
+
+
+def _retire_share(client: Client, name: str) -> bool:
+    from paxos_ray.handles.shares import MAP_PREFIX, is_share
+
+    if not is_share(handles.Map(client, MAP_PREFIX + name), _TIMEOUT_S):
+        return False
+    handles.retire(client, MAP_PREFIX + name)
+    return True

@@ -13,6 +13,7 @@ from paxos_ray.handles.comparable import Comparable
 from paxos_ray.handles.idempotency import IdempotencyKey, takes_key
 from paxos_ray.handles.map import Map
 from paxos_ray.handles.objects import check_name
+from paxos_ray.handles.standard import scan_pages
 from paxos_ray.machines.errors import InvalidArguments, format_error
 from paxos_ray.machines.user_code.changed_classes import receiver
 from paxos_ray.machines.user_code.loader import loads_in_place
@@ -274,12 +275,8 @@ def referenced_values(client: Client, limit_s: float | None = None) -> dict[Cont
 
 def _read_entries(map: Map, prefix: str, deadline: CallDeadline) -> Iterator[tuple[str, Any]]:
     """Yield the keys that start with `prefix` and their values, reading page by page."""
-    cursor: str | None = None
-    while True:
-        rows, cursor = map.prefix(prefix, _PAGE_KEYS, cursor, timeout_s=deadline.left_s)
-        yield from ((key, value) for key, value, _ in rows)
-        if cursor is None:
-            return
+    rows = scan_pages(lambda at: map.prefix(prefix, _PAGE_KEYS, at, timeout_s=deadline.left_s))
+    return ((key, value) for key, value, _ in rows)
 
 
 keep_names(__name__)

@@ -7,13 +7,12 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import CancelledError
 from contextlib import closing, suppress
-from contextvars import Context
 from functools import partial
 from typing import Any
 
 from paxos_ray.client.encodable import PLACEHOLDER
-from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.handles.background import await_answer, read_now
+from paxos_ray.client.event_loop import call_soon
+from paxos_ray.handles.background import await_answer, callers_loop, read_now
 from paxos_ray.handles.grants import (
     EXPIRED,
     OBJECT_RETIRED,
@@ -79,7 +78,7 @@ def watch_grant(handle: Any, grant: Grant, lease: Lease, on_lost: OnLost) -> Non
     def start() -> None:
         grant.watch = spawn(_watch(grant))
 
-    shared_loop().call_soon_threadsafe(start, context=Context())
+    call_soon(start)
 
 
 async def _watch(grant: Grant) -> None:
@@ -128,9 +127,7 @@ class _Callback:
     def __init__(self, on_lost: OnLost, id: GrantId) -> None:
         self._on_lost = on_lost
         self._id = id
-        self._loop: asyncio.AbstractEventLoop | None = None
-        with suppress(RuntimeError):
-            self._loop = asyncio.get_running_loop()
+        self._loop = callers_loop()
 
     def start(self) -> None:
         threading.Thread(target=self._run, name=f"on_lost {self._id.name}", daemon=True).start()

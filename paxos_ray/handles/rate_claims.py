@@ -8,13 +8,11 @@ another wait.
 """
 
 import asyncio
-from collections.abc import Callable
 from contextlib import closing, suppress
-from contextvars import Context
 from typing import Any, Final
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.event_loop import call_soon
 from paxos_ray.client.flow_control import weigh
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.response import Response
@@ -101,14 +99,14 @@ class Claim:
         """
         receipt = None
         try:
-            _call_soon(self._start)
+            call_soon(self._start)
             receipt = yield from self._await_claim()
         finally:
             if receipt is None:  # the garbage collector can run this code at any time
-                _call_soon(self._discard)
+                call_soon(self._discard)
         if receipt is not None:
             report: Response[Any] = Response()
-            _call_soon(self._report, report)
+            call_soon(self._report, report)
             # Waiting for the response would make the grant late, unless time stands still. A test
             # that advances its island next expects the period to have begun.
             if not self._client.link.has_real_time:
@@ -181,7 +179,7 @@ class Claim:
             return
         while self._is_open():
             if self._callers_loop is not None and self._callers_loop.is_closed():
-                _call_soon(self._discard)  # after the report, if the caller has its grant
+                call_soon(self._discard)  # after the report, if the caller has its grant
             renew_at = self._sent_at + _RENEW_AFTER * self._claim_s
             if self._receipt is not None and real_time.monotonic() < renew_at:
                 await asyncio.sleep(renew_at - real_time.monotonic())
@@ -220,11 +218,7 @@ class Claim:
 
     async def _result(self, response: Response[Any]) -> Any:
         """Return a call's result, and tell the caller of any outage in the meantime."""
-        while True:
-            try:
-                return await response
-            except NoQuorum as error:
-                self._news.interrupt(error)
+        return await await_answer(response, lambda error: self._news.interrupt(error))
 
     def _report(self, response: Response[Any]) -> None:
         self._stop()
@@ -274,8 +268,3 @@ class Claim:
         if not is_sent and (error := client.closed_by) is not None:
             response.set_error(error)
         return response
-
-
-def _call_soon(work: Callable[..., None], *arguments: Any) -> None:
-    """Schedule work on the event loop, without the caller's step or actor context."""
-    shared_loop().call_soon_threadsafe(work, *arguments, context=Context())

@@ -287,9 +287,8 @@ class _GrantLoader:
 def plain_arguments(method: str, arguments: tuple[Any, ...]) -> tuple[Any, ...]:
     """Return a call's arguments in the machine's form. Raises `InvalidArguments`.
 
-    Converts the amounts, rates and durations that users pass to a rate limiter.
-
-    The state machine checks them again, but its errors are replicated and cannot quote the value.
+    The machine checks the amounts, rates and durations again, but its errors are replicated and
+    cannot quote the value.
     """
     match method, arguments:
         case "acquire" | "estimate", (amount, *rest):

@@ -162,9 +162,7 @@ def check_message(
     kwargs: dict[str, Any],
     patience_s: float | None,
 ) -> None:
-    """Raise the error from `Recipient.refusal`, if any.
-
-    Rejects a message before it is sent if no deployed code could handle it.
+    """Reject a message if no deployed code could handle it. See `Recipient.refusal`.
 
     A sender caches the methods of each recipient's class, so a valid message does not cost a read.
     Before rejecting a message, the sender queries the island again, since the code may have

@@ -114,12 +114,14 @@ def by_content(references: Iterable[tuple[str, Any]]) -> dict[Content, list[str]
 
 
 class JoinedValue:
-    """A value whose bytes are the concatenation of `parts`, which are not copied."""
+    """A value made of `parts`, which are not copied. Pass `id` if their digest is known."""
 
-    def __init__(self, parts: Sequence[bytes | memoryview], piece_bytes: int = PIECE_BYTES) -> None:
+    def __init__(
+        self, parts: Sequence[bytes | memoryview], piece_bytes: int = PIECE_BYTES, id: str = ""
+    ) -> None:
         self._parts = [memoryview(part) for part in parts]
         size = sum(part.nbytes for part in self._parts)
-        self.content = Content(digest_of(self._parts), size, piece_bytes)
+        self.content = Content(id or digest_of(self._parts), size, piece_bytes)
 
     def pieces(self) -> Iterator[bytes]:
         """Yield the pieces in order."""

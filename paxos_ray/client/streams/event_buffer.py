@@ -85,10 +85,7 @@ class EventBuffer(Cursor[Change]):
 class WatchGroup:
     """Buffers that need events from the same object after the same position.
 
-    Merges watches that are on the same object and at the same position.
-
-    This way, thousands of clients waiting for a lock cost a citizen no more than one does.
-
+    They share a request, so thousands of waiters for a lock cost a citizen no more than one does.
     If there are several, they either all filter by a set of keys or all need every event.
     """
 

@@ -211,9 +211,9 @@ class EventReader:
             result = await self._directory.result_of(id, call, limit_s=limit_s)
             now = real_time.monotonic()
             self._patience.succeeded(now - began - wait_s, now)
-        except Exception as error:
-            if isinstance(error, NotAdmitted):
-                raise
+        except NotAdmitted:
+            raise
+        except Exception as error:  # noqa: BLE001 - another citizen is tried
             if isinstance(error, TimeoutError):
                 self._patience.failed(real_time.monotonic())
             result = None
@@ -390,10 +390,7 @@ class EventReader:
         self._directory.drop(id)
         self._polls.pop(id, None)
         self._unchanged.pop(id, None)
-        self._unassign(id)
         self._outdated = True
-
-    def _unassign(self, id: str) -> None:
         if self._preferred == id:
             self._preferred = None
         for buffer in self._buffers:

@@ -18,7 +18,6 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.client.large_values import (
     CallDeadline,
-    Sendable,
     fetch,
     is_lost,
     is_stored,
@@ -41,7 +40,7 @@ from paxos_ray.storage.backups.value_files import (
 )
 from paxos_ray.storage.locations import delete, names_in, store_timeout, write_bytes
 from paxos_ray.wire.errors import PaxosError, StorageError, TimedOut, ValuesMissing, error_line
-from paxos_ray.wire.large_values import Content, format_keys, split_key
+from paxos_ray.wire.large_values import Content, JoinedValue, format_keys, split_key
 from paxos_ray.wire.urls import redact_url
 
 if TYPE_CHECKING:
@@ -170,7 +169,7 @@ def stored_values(
     values: Mapping[Content, Sequence[str]],
     private_keys: PrivateKeys,
     accept_loss: bool,
-) -> Iterator[Sendable]:
+) -> Iterator[JoinedValue]:
     """Read values from a backup's or archive's directory during a restore.
 
     Raises `StorageError` if a value is damaged or missing. With `accept_loss`, missing values cause
@@ -258,20 +257,7 @@ def warn_of_missing(text: str, keys: Sequence[str], stacklevel: int) -> None:
     warnings.warn(ValuesMissing(message, tuple(map(split_key, keys))), stacklevel=stacklevel + 1)
 
 
-def _read(folder: str, name: str, content: Content, keys: PrivateKeys) -> _FileValue | None:
+def _read(folder: str, name: str, content: Content, keys: PrivateKeys) -> JoinedValue | None:
     """Read a value from a backup, or return None if it is damaged. Raises `StorageError`."""
-    content_bytes = read_value(folder, name, content, keys)
-    return None if content_bytes is None else _FileValue(content, content_bytes)
-
-
-class _FileValue:
-    """A value that was read from a file."""
-
-    def __init__(self, content: Content, content_bytes: bytes) -> None:
-        self.content, self._bytes = content, content_bytes
-
-    def pieces(self) -> Iterator[bytes]:
-        """Yield the pieces in order."""
-        size = self.content.piece_bytes
-        for begin in range(0, self.content.size, size):
-            yield self._bytes[begin : begin + size]
+    value = read_value(folder, name, content, keys)
+    return None if value is None else JoinedValue([value], content.piece_bytes, content.id)
