@@ -7,10 +7,10 @@ from typing import Final
 
 from paxos_ray.coordinator.membership.nodes import Nodes
 from paxos_ray.coordinator.membership.placement import Needs, covers
-from paxos_ray.durable.runtime.step_processes import Ask, Unclaimed
+from paxos_ray.durable.runtime.step_processes import Unclaimed
 from paxos_ray.durable.workflows.attempts.step_orders import describe_needs
 from paxos_ray.hosting.step_actor import RayStepProcesses
-from paxos_ray.machines.actors.calls import Store, change_of
+from paxos_ray.machines.actors.calls import Ask, Store, change_of
 from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.step_rows import IN_USE, MISSING
 from paxos_ray.transport.ray_calls import actors_of

@@ -242,17 +242,22 @@ def _id_of(kind: str, call: str) -> str:
     return (start.hexdigest() + blake2b(call.encode()).hexdigest())[: turn_keys.CALL_DIGITS]
 
 
-def ids_in_chain(error: BaseException) -> set[int]:
-    """Return the object IDs of an error, its causes and any exception group members."""
-    ids: set[int] = set()
+def errors_in_chain(error: BaseException) -> dict[int, BaseException]:
+    """Return an error, its causes and any exception group members, by object ID."""
+    errors: dict[int, BaseException] = {}
     pending: list[BaseException | None] = [error]
     while pending:
         each = pending.pop()
-        if each is not None and id(each) not in ids:
-            ids.add(id(each))
+        if each is not None and id(each) not in errors:
+            errors[id(each)] = each
             members = each.exceptions if isinstance(each, BaseExceptionGroup) else ()
             pending += each.__cause__, each.__context__, *members
-    return ids
+    return errors
+
+
+def ids_in_chain(error: BaseException) -> set[int]:
+    """Return the object IDs of `errors_in_chain`."""
+    return set(errors_in_chain(error))
 
 
 def _digest_of(value: object) -> str:

@@ -277,9 +277,7 @@ def with_run_id(start: Call, id: str) -> Call:
 
 
 def without_data(operation: Operation) -> Operation | None:
-    """Return what an erased actor's step sends in place of `operation`, or None to reject it.
-
-    Decides which writes a step or method may still send after its actor was erased.
+    """Return what an erased actor's step or method sends for `operation`, or None to reject it.
 
     The step must store no more data. But its locks, permits and queue items belong to its host's
     session, which outlives the step, so other work would wait forever if it could not return them.

@@ -13,26 +13,18 @@ Starts, signals and `follow` wait for no outcome, so they are not dependencies.
 `tests/durable/workflows/test_dependency_rules.py` crosses every path with every rule.
 """
 
-from collections.abc import Awaitable
-from typing import Any, Protocol
+from typing import Any
 
 from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import is_in_step, origin_of_task
 from paxos_ray.durable.calling.context_base import CallingStep, FailedRuns, calling_step
 from paxos_ray.durable.calling.large_values import RunName
-from paxos_ray.machines.actors.calls import Store, StoreCall, change_of, query_of
+from paxos_ray.machines.actors.calls import Ask, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.family_rows import FamilyPage, Parent
 from paxos_ray.machines.actors.schema.rows import parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.actors.schema.step_rows import Callee
-
-
-class Send(Protocol):
-    """Makes a store call that is safe to repeat, and returns its result."""
-
-    def __call__[T](self, call: StoreCall[T], /) -> Awaitable[T]:
-        """Make the call."""
 
 
 class Dependency:
@@ -85,7 +77,7 @@ class Dependency:
 
     # -- failed runs ----------------------------------------------------------------------------
 
-    async def take_failure(self, send: Send) -> bool:
+    async def take_failure(self, send: Ask) -> bool:
         """Tell the store that the caller's wait is about to end with the run's failure.
 
         Returns whether the store retried the run instead. A handler may also have retried it in the
@@ -109,7 +101,7 @@ class Dependency:
             return False
         return await send(change_of(group, Store.retry_child, children.parent, key, id))
 
-    async def take_failure_if_parent(self, send: Send) -> None:
+    async def take_failure_if_parent(self, send: Ask) -> None:
         """Make the caller responsible for the run's failure if it is the parent.
 
         Changes nothing unless the run has failed.
@@ -133,7 +125,7 @@ class Dependency:
     def _failed_children(self) -> FailedRuns | None:
         return None if self._step is None else self._step._failed_children_on(self._island)
 
-    async def _parent_with_task(self, send: Send) -> Parent | None:
+    async def _parent_with_task(self, send: Ask) -> Parent | None:
         """Return the run's parent if the caller is a Ray task of a step on the parent's actor."""
         if self._task is None:
             return None

@@ -25,7 +25,8 @@ from paxos_ray.client.steps import current_step, is_in_step
 from paxos_ray.client.tracing import untraced
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.machines.actors.calls import Change, Store, change_of
+from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.machines.actors.calls import Change, Query, Store, change_of
 from paxos_ray.machines.actors.runs.values import (
     LENT,
     PLACEHOLDER,
@@ -253,3 +254,8 @@ def with_patience[T](work: Callable[[], T], is_patient: bool = True) -> T:
             return work()
         blocking.sleep(_RETRY_DELAY_S)
     return work()
+
+
+def read_patiently[T](client: Client, query: Query[T]) -> T:
+    """Return the result of a query, blocking while the island is unavailable."""
+    return with_patience(lambda: call_store(client, query, TIMEOUT_S))

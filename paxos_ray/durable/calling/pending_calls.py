@@ -365,10 +365,7 @@ class Posting(NamedTuple):
 
 
 def posting(group: str, key: str, placeholder: Placeholder) -> Posting:
-    """Build the message for a placeholder or a kept call.
-
-    Builds the messages that stand in for unanswered calls. See `durable.host.placeholders`.
-    """
+    """Build the message for a placeholder or a kept call. See `durable.host.placeholders`."""
     payload = placeholder.pack()
     size = len(payload)
     return Posting(change_of(group, Store.deliver, key, BARRIER, payload, 0, size), size)

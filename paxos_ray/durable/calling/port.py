@@ -137,10 +137,7 @@ class _Callback(Response[Any]):
 
 
 def note_use(client: Client, group: str) -> None:
-    """Report that a group's hosts are needed.
-
-    Tells an embedded island which groups its process uses, so it can start their hosts lazily.
-    """
+    """Tell an embedded island that a group is in use, so that it can start its hosts lazily."""
     if lazy_hosts and (notify := lazy_hosts.get(client.link.hosts)) is not None:
         notify(group)
 

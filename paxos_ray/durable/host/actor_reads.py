@@ -12,10 +12,8 @@ from sys import maxsize
 from typing import Final, Literal
 
 from paxos_ray.durable.data.protocol import DELETE, FORCE_DELETE, Keyed
-from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.runs.runs import Runs
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot, Turn
-from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.failures import failure
 from paxos_ray.durable.host.turns.outcomes import unpack_timers
 from paxos_ray.durable.host.turns.turn_control import TurnControl
@@ -56,8 +54,6 @@ class TurnKeyChecks:
     attempt's call, which nearly every call is. Such a call can still be a duplicate if it is
     resent, or if it arrives after the same call from a later attempt. See
     `machines.actors.schema.turn_keys`.
-
-    What a host has learned from its lookups of turn keys.
     """
 
     def __init__(self) -> None:
@@ -93,15 +89,13 @@ class TurnKeyChecks:
 class ActorReads:
     """Performs reads for the actors in a host's `turns`."""
 
-    def __init__(
-        self, turns: TurnControl, store: StoreClient, runs: Runs, code: HostedCode
-    ) -> None:
+    def __init__(self, turns: TurnControl, runs: Runs) -> None:
         # A live query also reads the slot's messages, so it must be confirmed after that.
-        self._plain_queries = frozenset(code.queries).difference(runs.live.names)
+        self._plain_queries = frozenset(turns.code.queries).difference(runs.live.names)
         self._turns = turns
-        self._store = store
+        self._store = turns.store
         self._runs = runs
-        self._level = code.level
+        self._level = turns.code.level
         self._turn_keys = TurnKeyChecks()
 
     def load_state(self, actor: Actor, is_urgent: bool, first: Turn | None = None) -> None:

@@ -47,7 +47,6 @@ from paxos_ray.durable.data.protocol import (
 from paxos_ray.durable.host.large_calls import LargeCalls
 from paxos_ray.durable.host.slot_mail import SlotMail
 from paxos_ray.durable.host.slots import Blame, Caller, Slot, Stream, Turn
-from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.stopping import stop
 from paxos_ray.durable.host.turns.turn_results import TurnKind
 from paxos_ray.durable.host.turns.turns import MAX_REPLY_BYTES, Turns
@@ -69,12 +68,10 @@ SUSPICIOUS_AFTER: Final = 2
 class Callers:
     """Manages a host's callers and converts their calls to its `slots` into `turns`."""
 
-    def __init__(
-        self, slots: Mapping[int, Slot], turns: Turns, store: StoreClient, mail: SlotMail
-    ) -> None:
+    def __init__(self, slots: Mapping[int, Slot], turns: Turns, mail: SlotMail) -> None:
         self._slots = slots
         self._turns = turns
-        self._store = store
+        self._store = turns.store
         self._mail = mail
         self._callers: dict[str, Caller] = {}  # keyed by ID
         self._first_serial = 0  # for a new `Caller`: see `_drop`

@@ -130,19 +130,12 @@ class Host:
         )
         self.store = store
         self.turns = Turns(store, settings, code, self._answer, self._confirm, self._stream_of)
-        self.awaited = AwaitedActors(self.turns, store)
-        self._mail = SlotMail(self.turns, store, self._after_mail)
-        self._callers = Callers(self.slots, self.turns, store, self._mail)
+        self.awaited = AwaitedActors(self.turns)
+        self._mail = SlotMail(self.turns, self._after_mail)
+        self._callers = Callers(self.slots, self.turns, self._mail)
         self.large_calls = self._callers.large
         self._ownership = Ownership(
-            id,
-            self.slots,
-            self.turns,
-            store,
-            self._mail,
-            self._callers,
-            self.refresh,
-            settings.drain_s,
+            id, self.slots, self.turns, self._mail, self._callers, self.refresh, settings.drain_s
         )
 
     @property
@@ -163,11 +156,6 @@ class Host:
         """Whether the host has no slots, and is neither claiming nor releasing any."""
         ownership = self._ownership
         return not (self.slots or ownership.to_release or ownership.is_changing)
-
-    @property
-    def asked_at(self) -> float:
-        """See `StoreClient.asked_at`."""
-        return self.store.asked_at
 
     def actor(self, key: str) -> Actor | None:
         """Return the actor with this encoded key if it is in memory."""

@@ -30,7 +30,7 @@ class HostedCode(NamedTuple):
     interrupt_turn: Callable[[Turn], None] = lambda _: None
     """Called with each running turn whose outcome is no longer needed."""
     interrupt_step: Callable[[Attempt], None] = lambda _: None
-    """Called with each started attempt whose outcome is no longer needed."""
+    """Called with a started attempt when it is stopped, and again when it is abandoned."""
     await_processes: Callable[[Attempt], None] = lambda _: None
     """Called with each attempt for which `follows_process` is set.
 

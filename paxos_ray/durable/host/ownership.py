@@ -15,8 +15,8 @@ from paxos_ray.durable.host.callers import Callers
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.slot_mail import SlotMail
 from paxos_ray.durable.host.slots import Slot
-from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.turns import Turns
+from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import ClaimedSlot, HostView
 
 
@@ -32,7 +32,6 @@ class Ownership:
         id: str,
         slots: dict[int, Slot],
         turns: Turns,
-        store: StoreClient,
         mail: SlotMail,
         callers: Callers,
         refresh: Callable[[], None],
@@ -42,7 +41,7 @@ class Ownership:
         self._slots = slots
         self._turns = turns
         self._handovers = turns.handovers
-        self._store = store
+        self._store = turns.store
         self._mail = mail
         self._callers = callers
         self._refresh = refresh
@@ -81,14 +80,19 @@ class Ownership:
         Releases come first because another host is waiting for them.
         """
         self.is_changing = True
+        store = self._store
         if self.to_release:
-            self._store.release(self._not_in_memory(self.to_release), self._on_changed)
+            indices = self._not_in_memory(self.to_release)
             self.to_release = []
+            release = change_of(store.name, Store.release, self._id, indices)
+            store.change_slots(release, self._on_changed)
         else:
+            indices = self._not_in_memory(self.to_claim)
+            self.to_claim = []
             watch = self._turns.idle_watch
             keep_ms = 0 if watch is None else watch.keep_ms
-            self._store.claim(self._not_in_memory(self.to_claim), keep_ms, self._on_changed)
-            self.to_claim = []
+            claim = change_of(store.name, Store.claim_slots, self._id, indices, keep_ms=keep_ms)
+            store.change_slots(claim, self._on_changed)
 
     def _not_in_memory(self, indices: list[int]) -> list[int]:
         # The view that listed these slots may predate this host's last claim.

@@ -19,7 +19,7 @@ contains a copy of the call.
 """
 
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from sys import maxsize
@@ -27,7 +27,6 @@ from typing import Final
 
 from paxos_ray.durable.data.protocol import BARRIER, NO_RESULT, Placeholder, WireCall
 from paxos_ray.durable.host.slots import Actor, Blame, Slot, Stream, Turn
-from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.turn_control import TurnControl
 from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER as LARGE_VALUE
@@ -73,16 +72,10 @@ def is_placeholder(turn: Turn) -> bool:
 class Placeholders:
     """A host's placeholders and kept calls. `stream_of` returns a caller's stream in a slot."""
 
-    def __init__(
-        self,
-        turns: TurnControl,
-        store: StoreClient,
-        queries: Collection[str],
-        stream_of: Callable[[Slot, str], Stream],
-    ) -> None:
+    def __init__(self, turns: TurnControl, stream_of: Callable[[Slot, str], Stream]) -> None:
         self._turns = turns
-        self._store = store
-        self._queries = queries
+        self._store = turns.store
+        self._queries = turns.code.queries
         self._stream_of = stream_of
         self.passed: dict[Stream, _Passed] = {}
         """The streams that have kept calls or unconfirmed placeholders."""

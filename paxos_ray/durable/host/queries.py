@@ -1,7 +1,7 @@
 """Schedules the queries that run on a copy of an actor or of an open run."""
 
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from math import inf
@@ -9,10 +9,8 @@ from typing import Final
 
 from paxos_ray.durable.data.protocol import NO_RESULT
 from paxos_ray.durable.host.current_mail import UNKNOWN
-from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.item_reads import ItemReads
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
-from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.suspicious_turns import host_crashed, is_given_up
 from paxos_ray.durable.host.turns.turn_control import TurnControl
 from paxos_ray.durable.host.turns.turn_results import CALLS, NOT_BEGUN, Outcome, RunCopy, TurnKind
@@ -50,15 +48,12 @@ class QueriesOnCopies:
     Collection items are not copied, so the query reads them from the store. If a later turn has
     changed them by then, the query is *overtaken* and runs again on a new copy (see `item_reads`).
     A query with `live=True` first waits for a copy of the run's own `self` (see `LiveQueries`).
-
-    Starts and finishes a host's turns that run on copies of their actors.
     """
 
-    def __init__(self, turns: TurnControl, store: StoreClient, code: HostedCode) -> None:
+    def __init__(self, turns: TurnControl) -> None:
         self._turns = turns
-        self._runs_beside_turns = code.queries
-        self._interrupt = code.interrupt_turn
-        self.items = ItemReads(store, self._repeat, turns.verify_ownership)
+        self._runs_beside_turns = turns.code.queries
+        self.items = ItemReads(turns.store, self._repeat, turns.verify_ownership)
 
     def is_concurrent(self, turn: Turn) -> bool:
         """Return whether a turn is a query that runs on a copy instead of waiting in the queue."""
@@ -165,7 +160,7 @@ class QueriesOnCopies:
         query.is_cancelled = True
         turns.scheduler.remove(query)
         del actor.slot.running[query]
-        self._interrupt(query)
+        turns.code.interrupt_turn(query)
         self.on_ended(query)
 
 
@@ -180,20 +175,14 @@ class LiveQueries:
     From then on, the query is like any other query on a copy. Its reply waits for the commit of the
     activation that it observed: rule "confirmed queries".
 
-    Schedules the live queries listed in `names`.
-
     `read_journal` takes a run ID and an entry index, and passes the page that starts at that index
     to a callback.
     """
 
     def __init__(
-        self,
-        turns: TurnControl,
-        copies: QueriesOnCopies,
-        names: Collection[str],
-        read_journal: ReadJournal,
+        self, turns: TurnControl, copies: QueriesOnCopies, read_journal: ReadJournal
     ) -> None:
-        self.names = names
+        self.names = turns.code.live_queries
         self._turns = turns
         self._copies = copies
         self._read_journal = read_journal

@@ -16,7 +16,6 @@ from functools import partial
 from paxos_ray.durable.data.effects import FiredTimer
 from paxos_ray.durable.data.protocol import BARRIER
 from paxos_ray.durable.host.slots import Blame, Slot, Turn
-from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.turn_results import TurnKind
 from paxos_ray.durable.host.turns.turns import Turns
 from paxos_ray.machines.actors.schema.answers import MailPage
@@ -27,11 +26,9 @@ from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS, SIGNAL_RUN
 class SlotMail:
     """Converts messages into `turns`. `after_page` is called with the slot after each page."""
 
-    def __init__(
-        self, turns: Turns, store: StoreClient, after_page: Callable[[Slot], None]
-    ) -> None:
+    def __init__(self, turns: Turns, after_page: Callable[[Slot], None]) -> None:
         self._turns = turns
-        self._store = store
+        self._store = turns.store
         self._after_page = after_page
 
     def on_published(self, slot: Slot, number: int, mail: Mail | None) -> None:

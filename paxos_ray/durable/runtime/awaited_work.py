@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 from typing import Final
 
 from paxos_ray.client.client import Client
@@ -16,9 +17,8 @@ from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.runtime.circles import follow_waits
 from paxos_ray.durable.runtime.detached.process_waits import targets_of
 from paxos_ray.durable.runtime.shared_host import SharedHost
-from paxos_ray.durable.runtime.step_processes import Ask
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.calls import Store, change_of, query_of
+from paxos_ray.machines.actors.calls import Ask, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.keys import decode_key, slot_of
 from paxos_ray.machines.errors import format_error
 from paxos_ray.retry import spawn
@@ -44,9 +44,7 @@ HINT_INTERVAL_S: Final = 0.1
 class Hints:
     """Tells hosts which of their actors this host is waiting for. See `host.turns.awaited`.
 
-    Sends hints to other hosts. Use only in the host's event loop.
-
-    `awaited` returns the actors to prioritize, each with its depth.
+    Use only in the host's event loop. `awaited` returns the actors to prioritize, with depths.
     """
 
     def __init__(
@@ -168,14 +166,11 @@ async def admit_awaited(group: str, ask: Ask, awaited: Callable[[], list[str]]) 
         return
     keys = awaited()
     blocked: set[str] = set()
-    for part in _parts(keys):
-        held = await ask(query_of(group, Store.held_runs, part))
+    for part in batched(keys, _KEYS_PER_CALL, strict=False):
+        held = await ask(query_of(group, Store.held_runs, list(part)))
         blocked.update(held or ())
     if blocked:  # a wait that has since ended was for an earlier run of that actor
-        for part in _parts([key for key in awaited() if key in blocked]):
-            await ask(change_of(group, Store.admit_runs, part))
+        still_awaited = [key for key in awaited() if key in blocked]
+        for part in batched(still_awaited, _KEYS_PER_CALL, strict=False):
+            await ask(change_of(group, Store.admit_runs, list(part)))
     await asyncio.sleep(ADMISSION_INTERVAL_S + _PAUSE_PER_KEY_S * len(keys))
-
-
-def _parts(keys: list[str]) -> list[list[str]]:
-    return [keys[start : start + _KEYS_PER_CALL] for start in range(0, len(keys), _KEYS_PER_CALL)]

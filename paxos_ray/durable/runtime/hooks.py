@@ -1,8 +1,6 @@
 """Gives user code a server-like environment: its class's hook, and fresh Django connections.
 
-Calls user code inside its class's hook. See `hosted`.
-
-Treats each method and step the way Django's server treats a request.
+See `hosted` for the hook. For Django, each method and step is treated like a request.
 
 Django keeps one database connection per thread, and replaces a broken or expired connection only
 between requests. A host's threads never see a request, so they would keep a dead connection

@@ -223,8 +223,6 @@ def _is_pinned(turn: Turn) -> bool:
 def record_defaults(code: ActorClass, method: str, start: Entry) -> Entry:
     """Add omitted arguments' defaults to the `start` entry of a method with `FieldDefaults`.
 
-    Records a workflow's `FieldDefaults` in the first entry of its journal.
-
     A factory such as `uuid4` returns a different value each time, so replays use the recorded
     values. A run without a record may have received the `Field` objects themselves, and must replay
     that way.

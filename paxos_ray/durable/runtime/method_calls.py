@@ -5,11 +5,9 @@
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.calling.call_keys import MethodKeys
-from paxos_ray.durable.calling.large_values import with_patience
-from paxos_ray.durable.calling.port import call_store
+from paxos_ray.durable.calling.large_values import read_patiently
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.holders import holder_in
 from paxos_ray.machines.actors.schema.turn_keys import (
@@ -65,7 +63,7 @@ def finish(turn: Turn, context: ActorContext, error: BaseException | None) -> No
 def check_cleanups(client: Client, group: str, turn: Turn, keys: MethodKeys) -> None:
     """Raise `IdempotencyConflict` if a rerun has skipped a call that may have been undone."""
     query = query_of(group, Store.unrepeated_cleanups, keys.made())
-    if undone := with_patience(lambda: call_store(client, query, TIMEOUT_S)):
+    if undone := read_patiently(client, query):
         keys.undone = undone
         raise IdempotencyConflict(
             f"{turn.method} was not completed: it skipped a call to {undone[0][0]!r} that an "

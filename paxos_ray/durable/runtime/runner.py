@@ -25,8 +25,7 @@ from paxos_ray.client.home import HomeClientScope, IslandId, OwnIslands
 from paxos_ray.client.steps import Repeat, repeats
 from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.calling.call_keys import MethodKeys
-from paxos_ray.durable.calling.large_values import with_patience
-from paxos_ray.durable.calling.port import call_store
+from paxos_ray.durable.calling.large_values import read_patiently
 from paxos_ray.durable.calling.waiters import Arguments
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
@@ -77,7 +76,6 @@ from paxos_ray.durable.unstored.numeric_settings import (
     check_settings,
     current_settings,
 )
-from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.rows import CREATIONS
@@ -139,7 +137,7 @@ class Runner:
         notices: type[Notices] = Notices,
     ) -> None:
         self._client = client
-        self._full = full
+        self.full = full
         self.on_failed_migration = on_failed_migration
         self.read_items = read_items
         self.name = name
@@ -179,10 +177,6 @@ class Runner:
         self.running: dict[Turn, ActorContext] = {}
         """The contexts of running turns, which tell the host what each turn is waiting for."""
         runs_durable_actors[:] = [True]  # enables the advice for a thread without a context
-
-    def full(self) -> Mapping[str, int]:
-        """Return the stores that cannot accept more messages. See `Host.full`."""
-        return self._full()
 
     def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
         """Pickle a timer's arguments or a value in a run's output."""
@@ -334,7 +328,7 @@ class Runner:
         """
         query = query_of(self.name, Store.last_checkpoint, turn.actor.key, turn.run_id, tag)
         with outside_workflow():
-            packed = with_patience(lambda: call_store(self._client, query, TIMEOUT_S))
+            packed = read_patiently(self._client, query)
         if not packed:
             return None
         from paxos_ray.durable.workflow_contexts.checkpoints import Checkpoint

@@ -4,20 +4,17 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
 from datetime import UTC, datetime
-from functools import partial
 from typing import Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.home import HomeClientScope
-from paxos_ray.durable.calling.large_values import with_patience
-from paxos_ray.durable.calling.port import call_store
+from paxos_ray.durable.calling.large_values import read_patiently
 from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.durable.data.cron import Cron, Plan, is_outdated, latest_times, plan_next
 from paxos_ray.durable.data.effects import ActiveTimer, TimerOrder
 from paxos_ray.durable.runtime.diagnostics.notices import Notices
 from paxos_ray.durable.states.actor_class import ActorClass
-from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.answers import ListedTimer, TimerCall
 from paxos_ray.machines.actors.schema.cron_rows import MAX_SKIPPED, Question
@@ -37,10 +34,7 @@ _WARNING_INTERVAL_S: Final = 60.0
 
 
 class ScheduleReader:
-    """Reads and digests the arguments of a group's schedules. See `data.effects`.
-
-    The `StoredSchedules` for a host of `group`.
-    """
+    """Reads and digests the arguments of a group's schedules. Implements `StoredSchedules`."""
 
     def __init__(
         self, client: Client, group: str, code: ActorClass, warn: Callable[[str], None]
@@ -61,7 +55,7 @@ class ScheduleReader:
     def _read_page(self, key: str, first_id: int) -> list[TimerCall]:
         query = query_of(self._group, Store.wall_timer_calls, key, first_id)
         with outside_workflow():
-            page = with_patience(partial(call_store, self._client, query, TIMEOUT_S))
+            page = read_patiently(self._client, query)
         return list(map(parser_of(TimerCall), page))
 
     def digest_arguments(self, payload: bytes) -> bytes:

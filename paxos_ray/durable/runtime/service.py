@@ -238,7 +238,7 @@ class HostService:
                 for slot in self.host.slots.values():
                     self.host.turns.runs.forget(slot)
             if self._workflows is not None:
-                self._workflows.steps.close()
+                self._workflows.steps.tasks.close()
             self._runner.close()
             self._earlier.close()
 
@@ -397,7 +397,7 @@ class HostService:
             live_queries=frozenset(name for name, each in functions.items() if is_live(each)),
             workflows=self._runner.code.workflows,
             interrupt_turn=self._runner.interrupt,
-            interrupt_step=lambda attempt: self._load_workflows().steps.interrupt(attempt),
+            interrupt_step=lambda attempt: self._load_workflows().steps.tasks.interrupt(attempt),
             await_processes=self._follow,
             report_unread=self._runner.report_unread,
             report_overtaken=self._runner.report_overtaken,
@@ -584,4 +584,4 @@ class HostService:
             if circle and running in (actor.run, actor.turn):
                 for turn, origin in waiting:
                     if origin == circle[-1]:
-                        host.turns.refuse(turn, circle_error(circle))
+                        host.turns.nested_calls.refuse(turn, circle_error(circle))

@@ -1,22 +1,14 @@
 """Detached step processes, as seen by hosts and their supervisor."""
 
-from collections.abc import Awaitable, Mapping
+from collections.abc import Mapping
 from typing import Any, Final, NamedTuple, Protocol
 
 from paxos_ray.durable.data.deployment_fields import Deployed
-from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, StoreCall, change_of, query_of
+from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Ask, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.actors.schema.step_rows import ASKED, AttemptName, AttemptRecord
 from paxos_ray.released_names import keep_names
-
-
-class Ask(Protocol):
-    """Sends a call to a store, waiting while the island is unavailable."""
-
-    def __call__[T](self, call: StoreCall[T], /) -> Awaitable[T]:
-        """Return the store's response."""
-
 
 IDLE_SWEEP_MS: Final = 30_000
 """How often to list processes when none are known to exist.

@@ -266,8 +266,6 @@ def is_ray_connected() -> bool:
 def outlasting_ray[**P](target: Callable[P, object]) -> Callable[P, None]:
     """Wrap a thread's `target` so that the thread outlives any cluster that it starts.
 
-    Keeps a thread alive if user code started a local Ray cluster in it.
-
     Ray starts a cluster automatically when a program submits its first task without calling
     `ray.init`. On an embedded island, that happens in one of this package's threads. Linux kills
     the cluster's processes when that thread exits, and Ray then terminates the program.

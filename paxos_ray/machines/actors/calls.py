@@ -12,7 +12,7 @@ old form, which wraps the start or message in envelopes (see `old_forms`).
 """
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Concatenate, Final, cast
+from typing import Any, Concatenate, Final, Protocol, cast
 
 from paxos_ray.machines.actors.methods.old_forms import STARTS
 from paxos_ray.machines.actors.schema.answers import Summary
@@ -156,6 +156,13 @@ class StoreReader:
         """Call a query method on the store and return its result."""
         answer: T = self._answer(query_of(self._group, method, *args, **kwargs))
         return answer
+
+
+class Ask(Protocol):
+    """Sends a call that is safe to repeat to a store, from an event loop."""
+
+    def __call__[T](self, call: StoreCall[T], /) -> Awaitable[T]:
+        """Return the store's response."""
 
 
 class AsyncStoreReader:

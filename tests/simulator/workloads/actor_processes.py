@@ -91,7 +91,9 @@ class HostProcess(Process):
             if not self.alive:
                 return
             if turns.nested and self.island.ledger.happens("refuse"):
-                turns.refuse(next(iter(turns.nested)), InvalidArguments("a circle of calls"))
+                turns.nested_calls.refuse(
+                    next(iter(turns.nested)), InvalidArguments("a circle of calls")
+                )
             if self._evicts:
                 turns.cache.evict(turns.now)
             host.flush((self.clock.now + self.skew_ms) / 1000)

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from functools import partial
 
 from paxos_ray.durable.host.slots import ActiveRun, Actor
-from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.turn_control import TurnControl
 from paxos_ray.durable.host.turns.waits import Wait
 from paxos_ray.durable.workflows.journal import CANCEL
@@ -70,14 +69,10 @@ class JournalReads:
     """Reads the journals of a host's runs. `end_run` is `Runs.end`."""
 
     def __init__(
-        self,
-        turns: TurnControl,
-        store: StoreClient,
-        growing: GrowingRuns,
-        end_run: Callable[[Actor, str], None],
+        self, turns: TurnControl, growing: GrowingRuns, end_run: Callable[[Actor, str], None]
     ) -> None:
         self._turns = turns
-        self._store = store
+        self._store = turns.store
         self._growing = growing
         self._end_run = end_run
 

@@ -14,7 +14,6 @@ from typing import Final
 
 from paxos_ray.durable.data.protocol import BATCH_BYTES, NO_RESULT
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Blame, RunDelivery, Turn
-from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.turn_control import TurnControl
 from paxos_ray.durable.host.turns.turn_results import CALLS, Outcome, TurnKind
 from paxos_ray.durable.host.turns.waits import Wait
@@ -104,24 +103,15 @@ def _is_being_loaded(actor: Actor, run: ActiveRun) -> bool:
 
 
 class RunMail:
-    """Routes messages to a host's runs.
-
-    `end_run` is `Runs.end`. See `HostedCode` for `report_unread`.
-    """
+    """Routes messages to a host's runs. `end_run` is `Runs.end`."""
 
     def __init__(
-        self,
-        turns: TurnControl,
-        store: StoreClient,
-        moving: MovingRuns,
-        end_run: Callable[[Actor, str], None],
-        report_unread: Callable[[str, str, list[str]], None],
+        self, turns: TurnControl, moving: MovingRuns, end_run: Callable[[Actor, str], None]
     ) -> None:
         self._turns = turns
-        self._store = store
+        self._store = turns.store
         self._moving = moving
         self._end_run = end_run
-        self._report_unread = report_unread
 
     def route(self, turn: Turn) -> None:
         """Deliver a message to its run."""
@@ -153,7 +143,7 @@ class RunMail:
         """Remove a message whose run has ended, and warn if it is a signal."""
         if message.method == SIGNAL_RUN:
             name, _ = pickle.loads(message.payload)
-            self._report_unread(message.actor.key, message.message_id, [name])
+            self._turns.code.report_unread(message.actor.key, message.message_id, [name])
         self._turns.record(message, _UNUSED)
 
     def _route_to_queued(self, turn: Turn) -> None:

@@ -6,7 +6,7 @@ run was queued, a message may start a run even though its method is not a workfl
 code. Such a message must never run as a plain method: rule "starts wait for their code".
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from sys import maxsize
@@ -16,7 +16,6 @@ from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.protocol import NO_RESULT, Origin, encode_run_id
 from paxos_ray.durable.host.runs.journal_reads import JournalReads
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Blame, EarlyStart, Turn
-from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.failures import not_a_workflow
 from paxos_ray.durable.host.turns.turn_control import TurnControl
 from paxos_ray.durable.host.turns.turn_results import CALLS, Outcome, RunUpdate, TurnKind
@@ -62,16 +61,12 @@ class EarlyActivations:
 
     An overruled run is unloaded and then read from the store like any other run.
 
-    Manages the early activations among a host's `turns`.
-
     `record` records an update to an actor's run without an activation.
     """
 
-    def __init__(
-        self, turns: TurnControl, store: StoreClient, record: Callable[[Actor, RunUpdate], None]
-    ) -> None:
+    def __init__(self, turns: TurnControl, record: Callable[[Actor, RunUpdate], None]) -> None:
         self._turns = turns
-        self._store = store
+        self._store = turns.store
         self._record = record
         self.held_bytes = 0
         """The approximate size of the outcomes that are held back."""
@@ -188,19 +183,13 @@ def _is_only_a_row(outcome: Outcome) -> bool:
 
 
 class RunStarts:
-    """Identifies the `turns` that start runs. `workflows` names the host's workflow methods."""
+    """Identifies the `turns` that start runs."""
 
-    def __init__(
-        self,
-        turns: TurnControl,
-        store: StoreClient,
-        journals: JournalReads,
-        workflows: Collection[str],
-    ) -> None:
+    def __init__(self, turns: TurnControl, journals: JournalReads) -> None:
         self._turns = turns
-        self._store = store
+        self._store = turns.store
         self._journals = journals
-        self._workflows = workflows
+        self._workflows = turns.code.workflows
         self.read_ahead: dict[Turn, LoadedStart] = {}
         """Results for `look_up` that just arrived along with the state of a turn's actor."""
 

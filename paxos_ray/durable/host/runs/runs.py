@@ -13,12 +13,10 @@ See `durable.workflows` for the replay rules. Other modules handle the rest of a
 `run_starts`, `run_mail`, `journal_reads`, `step_queue` for step attempts, and `queries`. See also
 `GrowingRuns` for a full island, and `MovingRuns` for code changes.
 
-Adds run-related rows to a commit, other than the outcome of an activation.
-
-A *note* is a fact about a run that no activation records, and it may even arise after the run has
-ended. One example is the late result of a stopped attempt, which the store adds to the journal. A
-note never changes the run's state. A *permit* request asks whether an attempt may start under its
-step's limit.
+Besides activations' outcomes, a commit has two kinds of rows about runs. A *note* is a fact about a
+run that no activation records, and it may even arise after the run has ended. One example is the
+late result of a stopped attempt, which the store adds to the journal. A note never changes the
+run's state. A *permit* request asks whether an attempt may start under its step's limit.
 """
 
 from collections.abc import Callable, Iterable
@@ -26,7 +24,6 @@ from functools import partial
 
 from paxos_ray.durable.data.protocol import NO_RESULT
 from paxos_ray.durable.host.handover import QUICK_S
-from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.queries import LiveQueries, QueriesOnCopies
 from paxos_ray.durable.host.runs.journal_reads import GrowingRuns, JournalReads
 from paxos_ray.durable.host.runs.run_mail import (
@@ -71,37 +68,22 @@ class Runs:
     A run that is moving to different code waits up to `drain_s` seconds for its steps.
     """
 
-    def __init__(
-        self,
-        turns: TurnControl,
-        store: StoreClient,
-        copies: QueriesOnCopies,
-        code: HostedCode,
-        drain_s: float,
-    ) -> None:
+    def __init__(self, turns: TurnControl, copies: QueriesOnCopies, drain_s: float) -> None:
         self._turns = turns
-        self._store = store
-        self._code = code
+        self._store = turns.store
+        self._code = turns.code
         self.defers_mail: Callable[[Actor, ActiveRun], bool] | None = None
         """While an embedded island's program is stopping: whether a run's messages must wait."""
         self.deferred: dict[Actor, None] = {}
         """The actors to advance once `defers_mail` allows it."""
-        self.steps = StepQueue(
-            turns.advance,
-            turns.handovers,
-            code.interrupt_step,
-            partial(note_attempt, store),
-            code.await_processes,
-            store.permits,
-            code.report_overtaken,
-        )
+        self.steps = StepQueue(turns, partial(note_attempt, turns.store))
         self.growing = GrowingRuns(lambda: self.steps.is_island_full, turns.advance)
         self.moving = MovingRuns(self._unload_for_move, self._give_up_move, drain_s)
-        self._journals = JournalReads(turns, store, self.growing, self.end)
-        self._mail = RunMail(turns, store, self.moving, self.end, code.report_unread)
-        self.starts = RunStarts(turns, store, self._journals, code.workflows)
-        self.early = EarlyActivations(turns, store, self._record)
-        self.live = LiveQueries(turns, copies, code.live_queries, self._journals.read_page)
+        self._journals = JournalReads(turns, self.growing, self.end)
+        self._mail = RunMail(turns, self.moving, self.end)
+        self.starts = RunStarts(turns, self._journals)
+        self.early = EarlyActivations(turns, self._record)
+        self.live = LiveQueries(turns, copies, self._journals.read_page)
 
     def note_open_run(self, actor: Actor, id: str) -> None:
         """Ask all replicas to verify that run `id` occupies an actor, or no run if it is empty."""

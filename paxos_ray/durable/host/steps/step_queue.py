@@ -7,16 +7,15 @@ run event, which the next activation adds to the journal.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from functools import partial
 from math import inf
 from typing import Final
 
-from paxos_ray.durable.host.handover import Handover
-from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot
-from paxos_ray.durable.host.steps.permits import Permits
+from paxos_ray.durable.host.slots import ActiveRun, Actor
 from paxos_ray.durable.host.steps.step_threads import StepThreads, StepTimes
 from paxos_ray.durable.host.steps.stopped_attempts import StoppedAttempts
+from paxos_ray.durable.host.turns.turn_control import TurnControl
 from paxos_ray.durable.workflows.journal import (
     FAILED_ATTEMPT,
     PROGRESS,
@@ -55,28 +54,16 @@ class StepQueue:
     """The queue of step attempts that a host's driver executes.
 
     Take an attempt with `next` and call its function in a thread. Then call `finish` and, if there
-    is something to await, call `report` later. `advance` is called with each actor that has an
-    event. See `StoppedAttempts` for `interrupt`, `note` and `warn`, and `HostedCode` for
-    `await_processes`.
+    is something to await, call `report` later. See `StoppedAttempts` for `note`.
     """
 
-    def __init__(
-        self,
-        advance: Callable[[Actor], None],
-        handovers: Mapping[Slot, Handover],
-        interrupt: Callable[[Attempt], None],
-        note: Callable[..., None],
-        await_processes: Callable[[Attempt], None],
-        permits: Permits,
-        warn: Callable[[Attempt, str], None],
-    ) -> None:
-        self._warn = warn
-        self._permits = permits
-        self._advance = advance
-        self._handovers = handovers
+    def __init__(self, turns: TurnControl, note: Callable[..., None]) -> None:
+        self._code = turns.code
+        self._permits = turns.store.permits
+        self._advance = turns.advance
+        self._handovers = turns.handovers
         self._note = note
-        self._await_processes = await_processes
-        self.stopped = StoppedAttempts(note, interrupt, self.add, advance, warn)
+        self.stopped = StoppedAttempts(turns, note, self.add)
         self.now = 0.0
         self.is_island_full = False
         self.is_draining = False
@@ -133,7 +120,7 @@ class StepQueue:
                     self.report(attempt, attempt.refusal)
             elif attempt.follows_process:
                 attempt.follows_process = False
-                self._await_processes(attempt)
+                self._code.await_processes(attempt)
             elif attempt.step.blocks and not attempt.is_detached:
                 self.threads.add(attempt, attempt.actor.depth)
             else:
@@ -192,7 +179,7 @@ class StepQueue:
         if entry.kind == RESULT and not attempt.is_detached:
             self.times.add(attempt.method, self.now - attempt.began)
         if entry.kind == RESULT and (overtaker := attempt.step.overtaker):
-            self._warn(attempt, overtaker)
+            self._code.report_overtaken(attempt, overtaker)
         run = attempt.actor.run
         run.events.append(Event(entry, attempt))
         if entry.kind not in PROGRESS:
@@ -358,7 +345,7 @@ class StepQueue:
             # Only now are the earlier processes unable to record more callees.
             attempt.reads_callees = True
             self.reading_callees[attempt] = None
-            self._await_processes(attempt)
+            self._code.await_processes(attempt)
             return False
         if self.threads.is_overdrawn and attempt in self.threads.taken:
             error = TurnCancelled(

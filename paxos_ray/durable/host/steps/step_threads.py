@@ -45,10 +45,7 @@ class _Results:
 
 
 class StepTimes:
-    """Tracks how long a host's steps usually take. This is a pure object and is not persisted.
-
-    Records step durations by step name.
-    """
+    """Tracks how long a host's steps usually take, by name. This is pure and is not persisted."""
 
     def __init__(self) -> None:
         self._results: OrderedDict[str, _Results] = OrderedDict()  # most recent last

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from paxos_ray.durable.host.slots import Actor
+from paxos_ray.durable.host.turns.turn_control import TurnControl
 from paxos_ray.durable.workflows.journal import ABANDONED, RESULT, Entry
 from paxos_ray.durable.workflows.steps import Attempt, late_entry
 
@@ -35,25 +36,18 @@ class StoppedAttempts:
 
     Args:
         note: Adds an entry to the journal of an attempt's run.
-        interrupt: Called when an attempt is stopped, and again when it is abandoned.
         release: Called with postponed attempts that may now start.
-        advance: Called with postponed actors that may now continue.
-        warn: See `Notices.overtaken`.
     """
 
     def __init__(
         self,
+        turns: TurnControl,
         note: Callable[[Attempt, Entry], None],
-        interrupt: Callable[[Attempt], None],
         release: Callable[[list[Attempt]], None],
-        advance: Callable[[Actor], None],
-        warn: Callable[[Attempt, str], None],
     ) -> None:
-        self._warn = warn
+        self._turns = turns
         self._note = note
-        self._interrupt = interrupt
         self._release = release
-        self._advance = advance
         self._runs: dict[tuple[str, str], _Run] = {}  # keyed by actor key and run ID
         self.deadlines: dict[Attempt, float] = {}
         """When each attempt's grace period ends."""
@@ -76,7 +70,7 @@ class StoppedAttempts:
             run.ray_tasks[attempt.step.key] = attempt
         attempt.actor.slot.steps[attempt] = None
         self.deadlines[attempt] = now + attempt.step.options.grace_s
-        self._interrupt(attempt)
+        self._turns.code.interrupt_step(attempt)
 
     def clean_up(self, attempt: Attempt) -> None:
         """Make the next steps wait for an attempt that timed out just before it was cancelled."""
@@ -103,14 +97,14 @@ class StoppedAttempts:
         self._stop_awaiting(run, attempt)
         has_completed = outcome.kind == RESULT or attempt.has_late_thread
         if has_completed and attempt.overtaker:
-            self._warn(attempt, attempt.overtaker)
+            self._turns.code.report_overtaken(attempt, attempt.overtaker)
         self._end_grace(run, attempt)
 
     def abandon(self, attempt: Attempt) -> None:
         """End an attempt's grace period."""
         attempt.is_abandoned = True
         self._note(attempt, Entry(ABANDONED))
-        self._interrupt(attempt)
+        self._turns.code.interrupt_step(attempt)
         self._end_grace(self._runs[_name_of(attempt)], attempt)
 
     def tick(self, now: float) -> None:
@@ -224,7 +218,7 @@ class StoppedAttempts:
             actor = run.retried
             run.retried = None
             if not actor.slot.forgotten:
-                self._advance(actor)
+                self._turns.advance(actor)
 
 
 def _overtake(run: _Run, attempt: Attempt) -> None:

@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from paxos_ray.durable.host.slots import Actor, Turn
-from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.turns import Turns
 from paxos_ray.durable.workflows.steps import Attempt
 
@@ -24,9 +23,9 @@ EXPIRY_S: Final = 2.0
 class AwaitedActors:
     """Sets `Actor.depth` for the actors of `turns`."""
 
-    def __init__(self, turns: Turns, store: StoreClient) -> None:
+    def __init__(self, turns: Turns) -> None:
         self._turns = turns
-        self._store = store
+        self._store = turns.store
         self._expiries: dict[Actor, float] = {}
 
     def hurry(self, actor: Actor, depth: int) -> None:

@@ -7,7 +7,6 @@ one by one until its turns make progress again.
 """
 
 from paxos_ray.durable.host.slots import Slot, Turn
-from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.failures import failure
 from paxos_ray.durable.host.turns.suspicious_turns import Isolation
 from paxos_ray.durable.host.turns.turn_control import TurnControl
@@ -17,9 +16,9 @@ from paxos_ray.machines.errors import MachineError, TurnCancelled
 class NestedCalls:
     """The nested calls among a host's `turns`, until they leave their actors' queues."""
 
-    def __init__(self, turns: TurnControl, store: StoreClient, isolation: Isolation) -> None:
+    def __init__(self, turns: TurnControl, isolation: Isolation) -> None:
         self._turns = turns
-        self._store = store
+        self._store = turns.store
         self._isolation = isolation
         self.queued: dict[Turn, None] = {}
 

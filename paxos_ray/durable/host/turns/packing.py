@@ -107,14 +107,22 @@ def is_large(changes: Iterable[ItemChanges], sizes: PackSizes) -> bool:
     return size > sizes.turn
 
 
-def logged_bytes(changes: Sequence[ItemChanges]) -> int:
-    """Return the size of the changes that must go in the turn's own commit if items are packed."""
+def bytes_in_place(changes: Iterable[ItemChanges]) -> int:
+    """Return the size of the changes that cannot be sent ahead as drafts."""
     size = 0
-    for each, is_packed in zip(changes, _choose(changes, SIZES), strict=True):
+    for each in changes:
         count = bisect_left(each.keys, each.unused_from)
         size += size_of(each.keys[:count], each.items[:count])
-        size -= sum(len(item) - POINTER_BYTES for item in compress(each.items[:count], is_packed))
         size += sum(ITEM_BYTES + len(start) for start, _ in each.removed)
+    return size
+
+
+def logged_bytes(changes: Sequence[ItemChanges]) -> int:
+    """Return the size of the changes that must go in the turn's own commit if items are packed."""
+    size = bytes_in_place(changes)
+    for each, is_packed in zip(changes, _choose(changes, SIZES), strict=True):
+        count = bisect_left(each.keys, each.unused_from)
+        size -= sum(len(item) - POINTER_BYTES for item in compress(each.items[:count], is_packed))
     return size
 
 

@@ -15,7 +15,6 @@ from dataclasses import replace
 from typing import Final
 
 from paxos_ray.durable.host.slots import Actor, Turn
-from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.failures import failure
 from paxos_ray.durable.host.turns.turn_control import TurnControl
 from paxos_ray.durable.host.turns.turn_results import Outcome
@@ -36,7 +35,7 @@ class Isolation:
     Any of them may have killed the host. If they ran together, the next crash would count against
     all of them, and harmless turns would be abandoned along with the real cause.
 
-    Isolates one turn at a time. `advance` is called with each actor that is next in line.
+    `advance` is called with each actor that is next in line.
     """
 
     def __init__(self, advance: Callable[[Actor], None]) -> None:
@@ -85,9 +84,9 @@ class Isolation:
 class SuspiciousTurns:
     """Starts a host's suspicious turns."""
 
-    def __init__(self, turns: TurnControl, store: StoreClient) -> None:
+    def __init__(self, turns: TurnControl) -> None:
         self._turns = turns
-        self._store = store
+        self._store = turns.store
         self.isolation = Isolation(turns.advance)
 
     def begin(self, turn: Turn) -> None:

@@ -10,7 +10,9 @@ from typing import Protocol
 from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.durable.host.current_mail import CurrentMail
 from paxos_ray.durable.host.handover import Handover
+from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.slots import Actor, Slot, Turn
+from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.scheduler import Scheduler
 from paxos_ray.durable.host.turns.turn_results import Outcome
 
@@ -19,6 +21,8 @@ class TurnControl(Protocol):
     """The subset of `Turns` that its components use. See `Turns` for details of each member."""
 
     now: float
+    store: StoreClient
+    code: HostedCode
     cache: ActorCache
     scheduler: Scheduler
     current_mail: CurrentMail

@@ -62,7 +62,7 @@ from paxos_ray.durable.host.turns.waits import Wait
 from paxos_ray.machines.actors.schema.idle_rows import keep_ms_of
 from paxos_ray.machines.actors.schema.rows import CREATIONS, HANDLED, AttemptRow
 from paxos_ray.machines.actors.schema.run_rows import FAILED
-from paxos_ray.machines.errors import MachineError, TurnCancelled
+from paxos_ray.machines.errors import TurnCancelled
 
 MAX_UNSENT_BYTES: Final = 4 * BATCH_BYTES
 """The total size of unsent outcomes at which no more turns start."""
@@ -104,9 +104,9 @@ class Turns:
         confirm: Callable[[Slot, Callable[[], None]], None],
         stream_of: Callable[[Slot, str], Stream],
     ) -> None:
-        self._store = store
+        self.store = store
         self._settings = settings
-        self._code = code
+        self.code = code
         self._queries = code.queries
         self._answer = answer
         self._confirm = confirm
@@ -132,17 +132,17 @@ class Turns:
         self.idle_watch: IdleWatch | None = None
         if keep_ms := keep_ms_of(settings.keep_idle_actors_s):
             self.idle_watch = IdleWatch(store, self.cache, keep_ms, code.now_ms, self.advance)
-        self.placeholders = Placeholders(self, store, code.queries, stream_of)
-        self._suspicious = SuspiciousTurns(self, store)
+        self.placeholders = Placeholders(self, stream_of)
+        self._suspicious = SuspiciousTurns(self)
         self.isolation = self._suspicious.isolation
-        self._nested_calls = NestedCalls(self, store, self.isolation)
-        self.nested = self._nested_calls.queued
+        self.nested_calls = NestedCalls(self, self.isolation)
+        self.nested = self.nested_calls.queued
         """The queued calls that were made by other actors' methods."""
-        self._copies = QueriesOnCopies(self, store, code)
+        self._copies = QueriesOnCopies(self)
         self.items = self._copies.items
         """Reads collection items for all turns, and tracks which turns run on copies."""
-        self.runs = Runs(self, store, self._copies, code, settings.drain_s)
-        self._reads = ActorReads(self, store, self.runs, code)
+        self.runs = Runs(self, self._copies, settings.drain_s)
+        self._reads = ActorReads(self, self.runs)
 
     # -- arrival ------------------------------------------------------------------------------
 
@@ -171,7 +171,7 @@ class Turns:
             actor.calls += 1
             actor.has_creations |= turn.method in CREATIONS
         if turn.origin is not None:
-            self._nested_calls.add(turn)
+            self.nested_calls.add(turn)
         if actor.turn is None and not awaits_mail:
             self.advance(actor)
         elif actor.turn is not None and actor.turn.method in self._queries:
@@ -184,7 +184,7 @@ class Turns:
         """
         actor = turn.actor
         slot = actor.slot
-        self._store.batch(slot).handled.append(AttemptRow(slot.index, turn.number, HANDLED))
+        self.store.batch(slot).handled.append(AttemptRow(slot.index, turn.number, HANDLED))
         if turn.timer is None:  # the store asks whether it may delete the idle actor
             if self.idle_watch is not None:
                 self.idle_watch.answer(actor, has_queries=actor.key in self.items.copies)
@@ -363,7 +363,7 @@ class Turns:
         if turn.kind in CALLS:
             turn.actor.calls -= 1
         if turn.origin is not None:
-            self._nested_calls.remove(turn)
+            self.nested_calls.remove(turn)
         return turn
 
     def _take(self, actor: Actor) -> Turn:
@@ -390,7 +390,7 @@ class Turns:
     @property
     def startable(self) -> int:
         """See `Scheduler.startable`."""
-        unsent_bytes = self._store.unsent_bytes + self.runs.early.held_bytes
+        unsent_bytes = self.store.unsent_bytes + self.runs.early.held_bytes
         return self.scheduler.startable if unsent_bytes < MAX_UNSENT_BYTES else 0
 
     def next(self) -> Turn | None:
@@ -399,7 +399,7 @@ class Turns:
         Set the turn's `timed_from` when it starts running, or it will have no timeout. Pass its
         outcome to `finish`.
         """
-        while self._store.unsent_bytes + self.runs.early.held_bytes < MAX_UNSENT_BYTES:
+        while self.store.unsent_bytes + self.runs.early.held_bytes < MAX_UNSENT_BYTES:
             turn = self.scheduler.start()
             if turn is None:
                 break
@@ -466,7 +466,7 @@ class Turns:
                 self.advance(actor)
         self._copies.tick()
         self.scheduler.review()
-        self._nested_calls.tick()
+        self.nested_calls.tick()
         self.runs.steps.tick(self.now)
         self.runs.growing.tick()
         self.runs.moving.tick(self.now)
@@ -500,7 +500,7 @@ class Turns:
             self.cache.set_instance(turn.actor, None)
             self.abandoned.add(turn)
             self._count(turn, outcome, self.now - turn.began)
-            self._code.interrupt_turn(turn)
+            self.code.interrupt_turn(turn)
         self.end(turn, outcome)
 
     def _count(self, turn: Turn, outcome: Outcome, time_s: float) -> None:
@@ -539,10 +539,6 @@ class Turns:
         """Retry the message whose outcome had `is_held` set, and resume the messages behind it."""
         _resume(actor)
         self.advance(actor)
-
-    def refuse(self, turn: Turn, error: MachineError) -> None:
-        """See `NestedCalls.refuse`."""
-        self._nested_calls.refuse(turn, error)
 
     def end(self, turn: Turn, outcome: Outcome) -> None:
         """Handle the outcome of a turn that finished or was aborted, and free its actor."""
@@ -620,7 +616,7 @@ class Turns:
         if outcome.error is not None or (update and (update.state == FAILED or update.unreadable)):
             may_start_run = turn.kind in STARTS or self.runs.starts.may_start(turn)
             for each in failures_of(turn, outcome, may_start_run):
-                actor.after_commits(partial(self._code.report_failure, each))
+                actor.after_commits(partial(self.code.report_failure, each))
         if turn.keyed or turn.kind is TurnKind.START_BY_MESSAGE:
             self.recorder.record_look_ups(turn, outcome)
         if update is not None:
@@ -660,7 +656,7 @@ class Turns:
             self.cache.drop(actor)
             self.isolation.release(actor)
             self.failing.pop(actor, None)
-        self._nested_calls.forget(slot)
+        self.nested_calls.forget(slot)
         isolated = self.isolation.turn
         if isolated is not None and isolated.actor.slot is slot:  # its commit will never come
             self._suspicious.end_isolation()

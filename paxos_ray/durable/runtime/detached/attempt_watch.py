@@ -8,11 +8,11 @@ import pickle
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from paxos_ray.durable.runtime.step_processes import Ask, StepJob, StepProcess, StepProcesses
+from paxos_ray.durable.runtime.step_processes import StepJob, StepProcess, StepProcesses
 from paxos_ray.durable.workflows.journal import CANCEL, FAILED_ATTEMPT, Entry
 from paxos_ray.durable.workflows.processes import EMBEDDED_NODE
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
-from paxos_ray.machines.actors.calls import Store, change_of, query_of
+from paxos_ray.machines.actors.calls import Ask, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.rows import parser_of, plain_row
 from paxos_ray.machines.actors.schema.step_rows import (
     ASKED,

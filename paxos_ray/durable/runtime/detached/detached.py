@@ -214,7 +214,7 @@ class AttemptProcess:
         if not attempt.is_abandoned:  # it was just stopped, and may be killed before it reports
             self._warn_of_abandoning()
         if self._steps is not None:
-            self._steps.interrupt(attempt)
+            self._steps.tasks.interrupt(attempt)
 
     def _warn_of_abandoning(self) -> None:
         if (context := self._attempt.context) is not None:
@@ -297,7 +297,7 @@ class AttemptProcess:
         if is_crash:
             self._abandon()
         if self._steps is not None:
-            self._steps.close()
+            self._steps.tasks.close()
         self._has_ended.set()
 
     def _abandon(self) -> None:

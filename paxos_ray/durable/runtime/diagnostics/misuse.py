@@ -8,6 +8,7 @@ from traceback import walk_tb
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Final
 
+from paxos_ray.durable.calling.call_keys import errors_in_chain
 from paxos_ray.durable.code.ray_handles import OWN_HANDLE_ADVICE, is_ray_handle
 from paxos_ray.durable.data.protocol import encode_failure
 from paxos_ray.durable.data.values import MESSAGE_BYTES
@@ -174,19 +175,10 @@ def _is_from_current_actor(error: BaseException) -> bool:
 
 def is_from_foreign_loop(error: BaseException) -> bool:
     """Return whether an error or its causes report an asyncio object used in the wrong loop."""
-    seen = set()
-    left: list[BaseException | None] = [error]
-    while left:
-        each = left.pop()
-        if each is None or id(each) in seen:
-            continue
-        seen.add(id(each))
+    for each in errors_in_chain(error).values():
         text = each.args[0] if type(each) is RuntimeError and each.args else None
         if isinstance(text, str) and any(known in text for known in _FOREIGN_LOOP_TEXTS):
             return True
-        left += each.__cause__, each.__context__
-        if isinstance(each, BaseExceptionGroup):
-            left += each.exceptions
     return False
 
 

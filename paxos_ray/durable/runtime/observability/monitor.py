@@ -71,8 +71,8 @@ def _stall_of(host: Host) -> str:
     turns = host.turns
     scheduler = host.turns.scheduler
     long_ago = turns.now - activity.STALL_S
-    if host.asked_at <= long_ago:
-        return f"the island has not responded to a host for {turns.now - host.asked_at:.0f} s"
+    if host.store.asked_at <= long_ago:
+        return f"the island has not responded to a host for {turns.now - host.store.asked_at:.0f} s"
     if scheduler.ready and scheduler.waited_s(turns.now) >= activity.STALL_S:
         old = [turn for turn in scheduler.running if turn.began <= long_ago]
         if 2 * len(old) > len(scheduler.running):

@@ -8,14 +8,12 @@ from typing import Final, cast
 from weakref import WeakValueDictionary
 
 from paxos_ray.client.client import Client
-from paxos_ray.durable.calling.large_values import with_patience
-from paxos_ray.durable.calling.port import call_store
+from paxos_ray.durable.calling.large_values import read_patiently
 from paxos_ray.durable.code.late_imports import outdated_imports
 from paxos_ray.durable.data.deployment_fields import Deployed, source_of
 from paxos_ray.durable.runtime.import_waits import FIRST_DELAY_S, ImportPending
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.workflows.journal import Misfit
-from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.machines.user_code.applications import turn_imports
@@ -129,7 +127,7 @@ class EarlierCode:
 
     def _read(self, version: int) -> Deployed:
         query = query_of(self._current.name, Store.deployment_of, version)
-        return cast(Deployed, with_patience(lambda: call_store(self._client, query, TIMEOUT_S)))
+        return cast(Deployed, read_patiently(self._client, query))
 
     def _load(self, version: int, earlier: Deployed) -> Runner:
         current = self._current.deployment

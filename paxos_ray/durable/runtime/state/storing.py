@@ -4,9 +4,8 @@ A turn that exceeds a limit on what it can store is rolled back.
 """
 
 import asyncio
-from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
@@ -18,7 +17,7 @@ from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.values import MAX_STATE_BYTES
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.host.turns.packing import logged_bytes
+from paxos_ray.durable.host.turns.packing import bytes_in_place, logged_bytes
 from paxos_ray.durable.host.turns.turn_results import STARTS, Outcome, TurnKind
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.item_pickling import ItemPickler
@@ -26,7 +25,7 @@ from paxos_ray.durable.states.state_buffers import Buffers, chunk_changes, store
 from paxos_ray.durable.states.state_pickling import without_extras
 from paxos_ray.durable.states.state_splitting import Packed
 from paxos_ray.machines.actors.calls import is_start
-from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, size_of
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.errors import CannotSnapshot, QueryWrites, TooLarge, island_full
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
@@ -48,57 +47,6 @@ _UPGRADE_ADVICE: Final = (
     "Arrays, tensors, gradients and large bytes stop counting once the island has reached feature "
     f"level {Feature.STATE_BUFFERS}, so finish its upgrade"
 )
-
-
-class StateLimit:
-    """Enforces `state_bytes` for a class, and warns once as a state approaches it."""
-
-    def __init__(self, code: ActorClass, state_bytes: int, warn: Callable[[str], None]) -> None:
-        self._class = code
-        self._state_bytes = state_bytes
-        self._warn = warn
-        self._has_warned = False
-
-    def check(self, actor: Any, size: int, size_before: int) -> None:
-        """Raise `TooLarge` if a state grew past the limit.
-
-        If the limit was lowered, a state that already exceeds it may keep its size.
-        """
-        limit = self._state_bytes
-        if 2 * size <= limit or size <= size_before:
-            return
-        name = self._class.name
-        if size > limit:
-            raise TooLarge(
-                f"the call was undone: the state of this {name} would have {size:,} bytes, and the "
-                f"limit is {limit:,} (see state_bytes of island.actors). "
-                + self._advice(actor, size)
-            )
-        if not self._has_warned:
-            self._has_warned = True
-            self._warn(
-                f"the state of a {name} has grown to {size:,} bytes, and each change stores all of "
-                f"it. Above {limit:,} (state_bytes), calls raise TooLarge. "
-                + self._advice(actor, size)
-            )
-
-    def _advice(self, actor: Any, size: int) -> str:
-        name = self._class.largest_attribute(actor)
-        advice = f"{_ADVICE}; the largest attribute is `self.{name}`" if name else _ADVICE
-        advice += ". Load a value that never changes with @paxos_ray.transient(constant=True)"
-        if max(size, self._state_bytes) < MAX_STATE_BYTES:
-            advice += ". You can also raise state_bytes, up to 8 MiB"
-        return advice if self._class.splitter.is_enabled else f"{advice}. {_UPGRADE_ADVICE}"
-
-
-def bytes_in_place(changes: Iterable[ItemChanges]) -> int:
-    """Return the size of the changes that cannot be sent ahead as drafts."""
-    size = 0
-    for each in changes:
-        count = bisect_left(each.keys, each.unused_from)
-        size += size_of(each.keys[:count], each.items[:count])
-        size += sum(ITEM_BYTES + len(start) for start, _ in each.removed)
-    return size
 
 
 def too_many_changes(size: int) -> TooLarge:
@@ -191,7 +139,8 @@ class StateWriter:
         self._warn = warn
         self._codec = ItemPickler(client, code)
         self._cache_bytes = deployment["cache_bytes"]
-        self._limit = StateLimit(code, deployment["state_bytes"], warn)
+        self._state_bytes = deployment["state_bytes"]
+        self._has_warned_of_size = False
 
     def new_collections(self) -> ActorCollections:
         """Create the collections for an actor that has not been loaded yet."""
@@ -338,7 +287,7 @@ class StateWriter:
     ) -> Outcome:
         pickled, buffers = packed
         state = pickled if buffers is None else stored_state(pickled, buffers)
-        self._limit.check(instance.object, len(state), len(turn.actor.state or b""))
+        self._check_size(instance.object, len(state), len(turn.actor.state or b""))
         version = self._class.generation
         # No item is newer than its actor's state: rule "old code reads old states".
         has_newer_items = changes and turn.actor.version != version
@@ -360,6 +309,37 @@ class StateWriter:
             instance.stored_buffers = buffers
         self._settle(instance, packed, changes)
         return outcome
+
+    def _check_size(self, actor: Any, size: int, size_before: int) -> None:
+        """Raise `TooLarge` if a state grew past `state_bytes`, and warn once as it gets close.
+
+        If the limit was lowered, a state that already exceeds it may keep its size.
+        """
+        limit = self._state_bytes
+        if 2 * size <= limit or size <= size_before:
+            return
+        name = self._class.name
+        if size > limit:
+            raise TooLarge(
+                f"the call was undone: the state of this {name} would have {size:,} bytes, and the "
+                f"limit is {limit:,} (see state_bytes of island.actors). "
+                + self._size_advice(actor, size)
+            )
+        if not self._has_warned_of_size:
+            self._has_warned_of_size = True
+            self._warn(
+                f"the state of a {name} has grown to {size:,} bytes, and each change stores all of "
+                f"it. Above {limit:,} (state_bytes), calls raise TooLarge. "
+                + self._size_advice(actor, size)
+            )
+
+    def _size_advice(self, actor: Any, size: int) -> str:
+        name = self._class.largest_attribute(actor)
+        advice = f"{_ADVICE}; the largest attribute is `self.{name}`" if name else _ADVICE
+        advice += ". Load a value that never changes with @paxos_ray.transient(constant=True)"
+        if max(size, self._state_bytes) < MAX_STATE_BYTES:
+            advice += ". You can also raise state_bytes, up to 8 MiB"
+        return advice if self._class.splitter.is_enabled else f"{advice}. {_UPGRADE_ADVICE}"
 
     def _settle(self, instance: Instance, packed: Packed, changes: list[ItemChanges]) -> None:
         instance.state, instance.buffers = packed

@@ -143,8 +143,6 @@ def _is_from_task(error: BaseException) -> bool:
 def report_cancelled_waits(loop: asyncio.AbstractEventLoop, report: Callable[[Any], None]) -> None:
     """Arrange to call `report` with each ObjectRef whose wait is cancelled in this loop.
 
-    Detects when a coroutine stops waiting for a Ray task.
-
     Ray does not cancel a task when a wait for its ObjectRef is cancelled, and offers no hook for
     it. However, each wait passes a future with an `object_ref` attribute to `asyncio.wrap_future`,
     which asks the loop to create another future.

@@ -105,7 +105,7 @@ class StepRunner:
         self._values = StepValues(client, runner)
         self._outcomes = StepOutcomes(client, runner, self._values)
         uses_process_loop = has_own_thread and bool(runner.code.hosting.shared_loop)
-        self._tasks = StepTasks(client, uses_process_loop, has_own_thread)
+        self.tasks = StepTasks(client, uses_process_loop, has_own_thread)
         # The actor's are off limits to steps.
         self._no_collections = runner.states.new_collections()
 
@@ -129,18 +129,10 @@ class StepRunner:
         return self._finish(attempt, entry)
 
     def serve(self, attempt: Attempt) -> None:
-        """Run the event loop for a single attempt in this thread until `close` is called."""
-        self._tasks.serve(
+        """Run the event loop for a single attempt in this thread until `tasks` is closed."""
+        self.tasks.serve(
             lambda error: self._report(attempt, self._outcomes.failure(attempt, error))
         )
-
-    def interrupt(self, attempt: Attempt) -> None:
-        """Cancel whatever a stopped or abandoned attempt is awaiting. Thread-safe."""
-        self._tasks.interrupt(attempt)
-
-    def close(self) -> None:
-        """Cancel all step coroutines."""
-        self._tasks.close()
 
     # -- in the attempt's thread ----------------------------------------------------------------
 
@@ -170,7 +162,7 @@ class StepRunner:
                 # The work starts only when the event loop gets to it, which may be much later.
                 attempt.is_called = False
                 attempt.context._thread = None  # noqa: SLF001 - internal API
-                self._tasks.start(partial(self._continue_in_loop, attempt, result), result)
+                self.tasks.start(partial(self._continue_in_loop, attempt, result), result)
                 return None
         except BaseException as error:  # noqa: BLE001 - any error goes to the workflow method
             return self._failure_in_thread(attempt, error)
@@ -233,7 +225,7 @@ class StepRunner:
     async def _continue_in_loop(self, attempt: Attempt, awaitable: Any) -> None:
         """Await the step function's return value and report the attempt's outcome."""
         task: Any = asyncio.current_task()
-        awaiting = Awaiting(attempt, task, awaitable, set(), set(), self._tasks.on_cancelled_wait)
+        awaiting = Awaiting(attempt, task, awaitable, set(), set(), self.tasks.on_cancelled_wait)
         current_awaiting.set(awaiting)
         attempt.task = awaiting
         attempt.is_called = True
@@ -267,7 +259,7 @@ class StepRunner:
         try:
             # If the attempt was stopped before it had a task, `interrupt` found nothing to cancel.
             if attempt.is_over:
-                self._tasks.cancel(attempt)
+                self.tasks.cancel(attempt)
                 if inspect.iscoroutine(awaitable):  # it might finish without noticing the stop
                     awaitable.close()
                     await asyncio.sleep(0)  # raises the `CancelledError`
@@ -290,7 +282,7 @@ class StepRunner:
             if watch:
                 watch.cancel()
             if awaiting.ray_tasks:
-                await self._tasks.end_ray_tasks(awaiting)
+                await self.tasks.end_ray_tasks(awaiting)
             attempt.task = None
         return entry, stored is not None
 

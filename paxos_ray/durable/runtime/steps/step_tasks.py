@@ -84,7 +84,7 @@ class StepTasks:
             serve(self._loop, on_error)
 
     def interrupt(self, attempt: Attempt) -> None:
-        """Schedule `cancel` for an attempt in the loop. Thread-safe."""
+        """Cancel whatever a stopped or abandoned attempt is awaiting. Thread-safe."""
         if self._loop is not None:
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(self.cancel, attempt)
