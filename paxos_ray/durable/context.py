@@ -29,7 +29,7 @@ from paxos_ray.durable.data.effects import (
     TimerOrder,
     has_one_pickle,
 )
-from paxos_ray.durable.data.invocation import DetachedInvocation, Invocation
+from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.data.protocol import ActorName, Awaited, Origin
 from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
 from paxos_ray.durable.host.slots import Turn
@@ -64,7 +64,10 @@ from paxos_ray.wire.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from paxos_ray.durable.actors import Actors
+    from paxos_ray.durable.host.slots import Turn
     from paxos_ray.durable.island_actors import HostIsland
+
+type Invocation = Turn | DetachedInvocation
 
 MAX_TIMERS: Final = 1_000
 """The maximum number of timers per actor."""

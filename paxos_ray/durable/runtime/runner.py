@@ -28,11 +28,10 @@ from paxos_ray.durable.calling.call_keys import MethodKeys
 from paxos_ray.durable.calling.large_values import read_patiently
 from paxos_ray.durable.calling.waiters import Arguments
 from paxos_ray.durable.collections.owner import current_collections
-from paxos_ray.durable.context import ActorContext
+from paxos_ray.durable.context import ActorContext, Invocation
 from paxos_ray.durable.data import pieces
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.effects import StoredSchedules
-from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.protocol import MUST_EXIST, NO_RESULT, encode_error
 from paxos_ray.durable.data.values import (
     MESSAGE_BYTES,

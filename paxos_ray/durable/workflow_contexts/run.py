@@ -23,7 +23,7 @@ from paxos_ray.durable.calling.context_base import id_of_call, with_run_id
 from paxos_ray.durable.calling.large_values import check_size
 from paxos_ray.durable.context import ActorGroup
 from paxos_ray.durable.data.effects import Outgoing
-from paxos_ray.durable.data.invocation import Invocation
+from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.data.values import pack_arguments
 from paxos_ray.durable.inspection import time_of
@@ -141,7 +141,7 @@ class RunContext(ContextOfRun):
     __slots__ = ("_execution", "_random", "_uuids")
 
     def __init__(
-        self, group: ActorGroup, invocation: Invocation, run_id: str, execution: Execution
+        self, group: ActorGroup, invocation: DetachedInvocation, run_id: str, execution: Execution
     ) -> None:
         super().__init__(group, invocation)
         self._execution = execution

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 from paxos_ray.client.waiting_writes import WaitingWrites
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.context import ActorGroup
-from paxos_ray.durable.data.invocation import Invocation
+from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.data.values import pack_arguments
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.states.actor_class import ActorClass
@@ -138,7 +138,7 @@ class StepContext(StepCalls):
     def __init__(
         self,
         group: StepGroup,
-        invocation: Invocation,
+        invocation: DetachedInvocation,
         run_id: str,
         attempt: Attempt,
         report: Callable[[Attempt, Entry], None],

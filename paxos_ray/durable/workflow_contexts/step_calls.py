@@ -24,7 +24,7 @@ from paxos_ray.client.steps import TaskOrigin
 from paxos_ray.durable.calling.context_base import CallingStep, id_of_call, without_data
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.context import ActorGroup
-from paxos_ray.durable.data.invocation import Invocation
+from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
 from paxos_ray.durable.workflow_contexts.call_targets import (
@@ -112,7 +112,7 @@ class StepCalls(ContextOfRun, CallingStep):
         *("_clears", "_deleted", "_queries", "_refused", "_starts", "_thread", "_undone"),
     )
 
-    def __init__(self, group: ActorGroup, invocation: Invocation, attempt: Attempt) -> None:
+    def __init__(self, group: ActorGroup, invocation: DetachedInvocation, attempt: Attempt) -> None:
         super().__init__(group, invocation)
         self._attempt = attempt
         self._changed_calls: ChangedCalls | None = None  # `StepRunner` sets it

@@ -8,7 +8,7 @@ one by one until its turns make progress again.
 
 from paxos_ray.durable.host.slots import Slot, Turn
 from paxos_ray.durable.host.turns.failures import failure
-from paxos_ray.durable.host.turns.suspicious_turns import Isolation
+from paxos_ray.durable.host.turns.suspicious_turns import SuspiciousTurns
 from paxos_ray.durable.host.turns.turn_control import TurnControl
 from paxos_ray.machines.errors import MachineError, TurnCancelled
 
@@ -16,10 +16,10 @@ from paxos_ray.machines.errors import MachineError, TurnCancelled
 class NestedCalls:
     """The nested calls among a host's `turns`, until they leave their actors' queues."""
 
-    def __init__(self, turns: TurnControl, isolation: Isolation) -> None:
+    def __init__(self, turns: TurnControl, suspicious: SuspiciousTurns) -> None:
         self._turns = turns
         self._store = turns.store
-        self._isolation = isolation
+        self._suspicious = suspicious
         self.queued: dict[Turn, None] = {}
 
     def add(self, call: Turn) -> None:
@@ -28,7 +28,7 @@ class NestedCalls:
         self.queued[call] = None
         actor.nested += 1
         self._store.hurry(actor.key)
-        self._isolation.release(actor)  # the isolated turn may be the caller
+        self._suspicious.release(actor)  # the isolated turn may be the caller
         if actor.turn is not None and actor.nested == 1:
             self._turns.scheduler.hurry(actor.turn)
 

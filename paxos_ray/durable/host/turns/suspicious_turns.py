@@ -7,10 +7,9 @@ turn's outcome clears the count. If the slot's next owner still finds a count, t
 when another host died. After `MAX_STARTS` such starts, the turn fails with `HostCrashed`.
 
 Harmless turns become suspicious along with the real cause, so turns that already have a count run
-one at a time. See `Isolation`.
+one at a time.
 """
 
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -29,65 +28,21 @@ ALONE_S: Final = 1.0
 """The maximum time that other turns are blocked while the turns lost with a host are rerun."""
 
 
-class Isolation:
-    """Reruns, one at a time, the turns that were running when a host died.
+class SuspiciousTurns:
+    """Starts a host's suspicious turns, and *isolates* those that were running when a host died.
 
-    Any of them may have killed the host. If they ran together, the next crash would count against
+    Any of those may have killed the host. If they ran together, the next crash would count against
     all of them, and harmless turns would be abandoned along with the real cause.
-
-    `advance` is called with each actor that is next in line.
     """
 
-    def __init__(self, advance: Callable[[Actor], None]) -> None:
-        self._advance = advance
-        self.turn: Turn | None = None
+    def __init__(self, turns: TurnControl) -> None:
+        self._turns = turns
+        self.isolated: Turn | None = None
         """The turn being rerun, until its outcome is committed."""
         self.waiting: dict[Actor, None] = {}
         """The actors whose next turns are waiting to be isolated, in order."""
         self.alone_until: float | None = None
-        """If set, only `turn` may start until this time."""
-
-    def begin(self, turn: Turn, now: float) -> None:
-        """Isolate a turn. No other turn may currently be isolated."""
-        self.turn = turn
-        # Only the first turn in a series blocks the others, so they wait `ALONE_S` in total.
-        if not self.waiting and self.alone_until is None:
-            self.alone_until = now + ALONE_S
-
-    def add_waiting(self, actor: Actor) -> None:
-        """Make an actor wait until its next turn can be isolated."""
-        actor.begin_wait(Wait.ISOLATION)
-        self.waiting[actor] = None
-
-    def release(self, actor: Actor) -> None:
-        """End an actor's wait for isolation, if any. The caller must advance the actor."""
-        if actor in self.waiting:
-            del self.waiting[actor]
-            actor.end_wait(Wait.ISOLATION)
-
-    def end(self) -> None:
-        """Advance actors until another turn is isolated, once this one is committed or lost."""
-        self.turn = None
-        while self.waiting and self.turn is None:
-            actor = next(iter(self.waiting))
-            self.release(actor)
-            self._advance(actor)
-        if self.turn is None:
-            self.alone_until = None
-
-    def tick(self, now: float) -> None:
-        """Let other turns start again when the time is up."""
-        if self.alone_until is not None and now >= self.alone_until:
-            self.alone_until = None
-
-
-class SuspiciousTurns:
-    """Starts a host's suspicious turns."""
-
-    def __init__(self, turns: TurnControl) -> None:
-        self._turns = turns
-        self._store = turns.store
-        self.isolation = Isolation(turns.advance)
+        """If set, only `isolated` may start until this time."""
 
     def begin(self, turn: Turn) -> None:
         """Start an actor's first queued turn, abandon it, or make it wait for isolation."""
@@ -100,8 +55,11 @@ class SuspiciousTurns:
             turns.record(turns.note_dequeued(actor.queue.popleft()), host_crashed(turn))
         elif not starts:
             self._count_start(turn)
-        elif self.isolation.turn is None:
-            self.isolation.begin(turn, turns.now)
+        elif self.isolated is None:
+            self.isolated = turn
+            # Only the first turn in a series blocks the others, so they wait `ALONE_S` in total.
+            if not self.waiting and self.alone_until is None:
+                self.alone_until = turns.now + ALONE_S
             self._count_start(turn)
         elif actor.nested:
             # The isolated turn may be waiting for this actor, so this turn cannot wait for it.
@@ -110,12 +68,30 @@ class SuspiciousTurns:
             turn.blame = replace(turn.blame, counted=True)
             turns.scheduler.add(turn)
         else:
-            self.isolation.add_waiting(actor)
+            actor.begin_wait(Wait.ISOLATION)
+            self.waiting[actor] = None
+
+    def release(self, actor: Actor) -> None:
+        """End an actor's wait for isolation, if any. The caller must advance the actor."""
+        if actor in self.waiting:
+            del self.waiting[actor]
+            actor.end_wait(Wait.ISOLATION)
 
     def end_isolation(self) -> None:
-        """Resume other turns after the isolated turn is committed or lost."""
-        self.isolation.end()
+        """Advance actors until another turn is isolated, once this one is committed or lost."""
+        self.isolated = None
+        while self.waiting and self.isolated is None:
+            actor = next(iter(self.waiting))
+            self.release(actor)
+            self._turns.advance(actor)
+        if self.isolated is None:
+            self.alone_until = None
         self._turns.scheduler.review()
+
+    def tick(self, now: float) -> None:
+        """Let other turns start again when the time is up."""
+        if self.alone_until is not None and now >= self.alone_until:
+            self.alone_until = None
 
     def _count_start(self, turn: Turn) -> None:
         def schedule() -> None:
@@ -126,7 +102,7 @@ class SuspiciousTurns:
         self._turns.make_current(turn.actor)
         turn.blame = replace(turn.blame, counted=True)
         slot.running[turn] = None
-        batch = self._store.batch(slot)
+        batch = self._turns.store.batch(slot)
         batch.starts.append(StartRow(slot.index, *turn.name))
         # Run the turn only after this commit: if it kills the host, the count must be stored.
         batch.then.append(schedule)

@@ -133,9 +133,8 @@ class Turns:
         if keep_ms := keep_ms_of(settings.keep_idle_actors_s):
             self.idle_watch = IdleWatch(store, self.cache, keep_ms, code.now_ms, self.advance)
         self.placeholders = Placeholders(self, stream_of)
-        self._suspicious = SuspiciousTurns(self)
-        self.isolation = self._suspicious.isolation
-        self.nested_calls = NestedCalls(self, self.isolation)
+        self.suspicious = SuspiciousTurns(self)
+        self.nested_calls = NestedCalls(self, self.suspicious)
         self.nested = self.nested_calls.queued
         """The queued calls that were made by other actors' methods."""
         self._copies = QueriesOnCopies(self)
@@ -302,7 +301,7 @@ class Turns:
         # 8. The turn will run. A suspicious turn counts as started only now. Otherwise it would be
         #    blamed for a host's death during the waits above.
         elif turn.blame.suspicious:
-            self._suspicious.begin(turn)
+            self.suspicious.begin(turn)
         else:
             self.scheduler.add(self.make_current(actor))
         return True
@@ -328,7 +327,7 @@ class Turns:
             self.scheduler.add(self.make_current(actor))
             actor.slot.running[turn] = None  # a handover must wait until it has recorded its events
             return True
-        self._suspicious.begin(turn)
+        self.suspicious.begin(turn)
         if actor.waits_for is Wait.ISOLATION:
             actor.queue.popleft()  # it waits with its run's messages instead
             return False
@@ -414,7 +413,7 @@ class Turns:
 
     def _must_wait(self, turn: Turn) -> bool:
         """Return whether the scheduler must postpone a ready turn."""
-        if self.isolation.alone_until is not None and turn is not self.isolation.turn:
+        if self.suspicious.alone_until is not None and turn is not self.suspicious.isolated:
             return True
         if turn.blame.counted:  # if its slot moved now, it would seem to have killed this host
             return False
@@ -441,7 +440,7 @@ class Turns:
             or self.handovers
             or self.nested
             or self.placeholders.waiting
-            or self.isolation.alone_until is not None
+            or self.suspicious.alone_until is not None
             or self.runs.steps.needs_ticks
             or self.runs.growing.postponed
             or self.runs.moving.waiting
@@ -450,7 +449,7 @@ class Turns:
 
     def tick(self) -> None:
         """Do time-based work."""
-        self.isolation.tick(self.now)
+        self.suspicious.tick(self.now)
         self.placeholders.tick()
         limit_s = self._settings.turn_timeout_s
         # The oldest turns come first, and a timeout never starts before its turn does.
@@ -531,7 +530,7 @@ class Turns:
             if turn.timer is not None and (actor.state is None or _is_withdrawn(turn.timer, actor)):
                 turn.timer = None  # so that `record` leaves the timer with that name alone
             self.record(turn, outcome)
-        self.isolation.release(actor)  # the waiting turn may be gone
+        self.suspicious.release(actor)  # the waiting turn may be gone
         self.advance(actor)
         return bool(outcomes)
 
@@ -575,8 +574,8 @@ class Turns:
             actor.paused = [turn, *(actor.paused or ())]
         else:
             self.record(turn, outcome)
-        if turn is self.isolation.turn:  # until its commit, the next crash would count against it
-            actor.after_commits(self._suspicious.end_isolation)
+        if turn is self.suspicious.isolated:  # until its commit, a crash would count against it
+            actor.after_commits(self.suspicious.end_isolation)
         if actor.is_copy:
             self._copies.on_ended(turn)
         elif actor.queue or actor.run or actor.run_mail:
@@ -654,12 +653,12 @@ class Turns:
         self.runs.forget(slot)
         for actor in list(slot.actors.values()):
             self.cache.drop(actor)
-            self.isolation.release(actor)
+            self.suspicious.release(actor)
             self.failing.pop(actor, None)
         self.nested_calls.forget(slot)
-        isolated = self.isolation.turn
+        isolated = self.suspicious.isolated
         if isolated is not None and isolated.actor.slot is slot:  # its commit will never come
-            self._suspicious.end_isolation()
+            self.suspicious.end_isolation()
 
 
 def _is_withdrawn(fired: FiredTimer, actor: Actor) -> bool:

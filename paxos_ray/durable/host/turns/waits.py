@@ -105,7 +105,7 @@ class Wait(Enum):
 
     These turns run one at a time to find out which of them kills its host.
 
-    `Isolation.add_waiting` begins this wait. `Isolation.release` ends it when this actor is next in
-    line, when turns are discarded from its queue, or when another actor's method calls it, since
-    the isolated turn may be waiting for that call.
+    `SuspiciousTurns.begin` begins this wait, and `release` ends it when this actor is next in line,
+    when turns are discarded from its queue, or when another actor's method calls it, since the
+    isolated turn may be waiting for that call.
     """

@@ -43,7 +43,7 @@ def activity_of(host: Host, package: str, key: str | None, stall: str = "") -> H
         )
         for turn in listed
     )
-    not_begun = scheduler.ready, scheduler.postponed, turns.isolation.waiting, _left_waiting(host)
+    not_begun = scheduler.ready, scheduler.postponed, turns.suspicious.waiting, _left_waiting(host)
     steps = turns.runs.steps.running
     return HostActivity(
         running=len(scheduler.running),
@@ -80,8 +80,8 @@ def _stall_of(host: Host) -> str:
                 f"all of a host's threads are busy, {len(old):,} of them with long turns such as "
                 f"{old[0].method}. Add hosts, cancel these turns, or set turn_timeout_s"
             )
-    isolated = turns.isolation.turn
-    to_isolate = len(turns.isolation.waiting)
+    isolated = turns.suspicious.isolated
+    to_isolate = len(turns.suspicious.waiting)
     if isolated is not None and to_isolate and isolated.began <= long_ago:
         return (
             f"turns whose hosts died are retried one at a time, with {to_isolate:,} waiting for "
