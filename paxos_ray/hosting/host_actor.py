@@ -20,7 +20,7 @@ from paxos_ray.durable.runtime.observability.spans import flush_spans
 from paxos_ray.machines.errors import InvalidClass, UnknownObject
 from paxos_ray.system.files import raise_file_limit
 from paxos_ray.system.process_changes import Hold
-from paxos_ray.system.resources import resident_bytes
+from paxos_ray.system.resources import resident_bytes, return_free_memory
 from paxos_ray.transport.rpc import serve_async, signed_methods
 from paxos_ray.wire.environments import without_values
 from paxos_ray.wire.errors import IslandShutDown
@@ -44,6 +44,7 @@ _GC_GROWTH_BYTES = 64 << 20
 _GC_GROWTH_SHARE = 0.25
 _GC_TIME_SHARE = 0.05
 _GROWTH_POLL_INTERVAL_S = 0.5
+_RETURN_CHANGE_BYTES = 8 << 20
 
 _LACKS_VARIABLES = (
     "its environment lacks {}, and the island does not store values. Pass each again, with --env, "
@@ -177,6 +178,7 @@ class Host:
         spawn(self._serve(own_process()))
         spawn(_adapt_switch_interval(self._service))
         spawn(_collect_after_growth())
+        spawn(_return_memory_at_rest())
         return line, None
 
     async def _accept_lines(self, settings: Settings) -> LineAddress | None:
@@ -228,6 +230,22 @@ async def _collect_after_growth() -> None:
             began = time.monotonic()
             await in_thread(gc.collect)  # users' finalizers must not block the event loop
             lowest = resident_bytes() or size
+            await asyncio.sleep((time.monotonic() - began) / _GC_TIME_SHARE)
+
+
+async def _return_memory_at_rest() -> None:
+    """Return free memory to the OS once the process's size has changed and stopped growing.
+
+    glibc would otherwise keep the buffers that were in flight while a large state was stored.
+    """
+    settled = size = resident_bytes() or 0
+    while size:
+        await asyncio.sleep(_GROWTH_POLL_INTERVAL_S)
+        earlier, size = size, resident_bytes() or size
+        if size <= earlier and abs(size - settled) > _RETURN_CHANGE_BYTES:
+            began = time.monotonic()
+            await in_thread(return_free_memory)
+            settled = resident_bytes() or size
             await asyncio.sleep((time.monotonic() - began) / _GC_TIME_SHARE)
 
 
