@@ -513,7 +513,7 @@ class ActorContext(CallingContext):
         if self._lent is not None:
             take_back(self._lent._client)  # noqa: SLF001 - same package
 
-    def _id_for(self, call: Call) -> str:
+    def _id_for_run(self, call: Call, group: str) -> str:
         from paxos_ray.durable.workflows.replay.step_identity import digest_of
 
         return self._new_id(digest_of(call))

@@ -341,7 +341,7 @@ class IslandActors(IslandObjects):
         if retention:
             self._set_retention(name, retention)
         if limits is not None:
-            operation = limits.operation(self._client, name, is_declared=False)
+            operation = limits.operation(name, is_declared=False)
             self._client.write(operation).result(TIMEOUT_S)
         return self._actors(name)
 

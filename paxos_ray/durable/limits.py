@@ -5,7 +5,6 @@ from dataclasses import dataclass, fields, replace
 from math import inf
 from typing import Final, NamedTuple, Self
 
-from paxos_ray.client.client import Client
 from paxos_ray.durable.data.later_fields import gains_fields
 from paxos_ray.machines.actors.calls import Change, Store, change_of
 from paxos_ray.machines.actors.schema.limit_rows import (
@@ -152,7 +151,7 @@ class GivenLimits(NamedTuple):
         bounds = {check_name(name): _plain(name, limit) for name, limit in limits.items()}
         return cls(_plain_max_runs(max_runs), bounds)
 
-    def operation(self, client: Client, group: str, is_declared: bool) -> Change[None]:
+    def operation(self, group: str, is_declared: bool) -> Change[None]:
         """See `LimitMethods.set_bounds`."""
         return change_of(group, Store.set_bounds, self.max_runs, self.limits, is_declared)
 

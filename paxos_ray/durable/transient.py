@@ -172,11 +172,6 @@ def transients_of(cls: type) -> dict[str, transient[Any]]:
     return {name: each for name, each in attributes if isinstance(each, transient)}
 
 
-def transient_names(cls: type) -> tuple[str, ...]:
-    """Return the names of a class's transient attributes."""
-    return tuple(transients_of(cls))
-
-
 def check_transients(cls: type, has_shared_loop: bool) -> None:
     """Raise `InvalidClass` if a class cannot have its transient attributes."""
     for name, attribute in transients_of(cls).items():

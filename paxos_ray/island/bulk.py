@@ -115,7 +115,7 @@ class ListedRequests(RunRequests):
         group, method, arguments = operation
         if method == wire_name(Store.free_keys):  # the run is gone by then
             return await super()._write(operation)
-        _, key, id = self._name
+        _, key, id = self.name
         results = await super()._write(
             change_of(group, Store.change_listed, key, id, self.listed.stage, method, arguments)
         )

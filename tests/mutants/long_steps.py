@@ -6,8 +6,8 @@ from paxos_ray.durable.host.runs.runs import Runs
 from paxos_ray.durable.runtime.detached.attempt_reports import AttemptReports
 from paxos_ray.durable.runtime.detached.attempt_watch import AttemptWatch
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
+from paxos_ray.durable.workflows.replay import replay
 from paxos_ray.durable.workflows.replay.history import History
-from paxos_ray.durable.workflows.replay.replay import Replay
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from tests.core.harness import plant
@@ -67,7 +67,7 @@ def process_waits_for_a_host(patch: pytest.MonkeyPatch) -> None:
 @mutant(WATCHED, run=workflows)
 def healthy_step_begins_again(patch: pytest.MonkeyPatch) -> None:
     """Watched processes: a replay assumes that a detached attempt was lost with its host."""
-    patch.setattr(Replay, "_adopt_detached", lambda *_: None)
+    patch.setattr(replay, "_adopt_detached", lambda *_: None)
 
 
 @mutant(WATCHED, run=workflows)

@@ -14,8 +14,8 @@ from paxos_ray.durable.workflows import execution
 from paxos_ray.durable.workflows.activation.inbox import Inbox
 from paxos_ray.durable.workflows.attempts.step_attempts import StepAttempts
 from paxos_ray.durable.workflows.execution import Execution
+from paxos_ray.durable.workflows.replay import replay
 from paxos_ray.durable.workflows.replay.history import History
-from paxos_ray.durable.workflows.replay.replay import Replay
 from paxos_ray.machines.actors.runs.journals import Journals
 from paxos_ray.machines.actors.runs.records import ActorRuns
 from paxos_ray.machines.actors.store import ActorStore
@@ -86,7 +86,7 @@ def steps_under_way_not_stored(patch: pytest.MonkeyPatch) -> None:
 @mutant(SENT, run=with_late_activations(workflows))
 def replay_sends_again(patch: pytest.MonkeyPatch) -> None:
     """Messages sent once: a replay resends the messages from the last journal entry."""
-    plant(patch, Replay, "_drop_repeated", "if seen[", "if recipient or seen[")
+    plant(patch, replay, "_drop_repeated", "if seen[", "if recipient or seen[")
 
 
 @mutant(PATH, SENT, run=workflows)
@@ -136,7 +136,7 @@ def late_outcome_dropped(patch: pytest.MonkeyPatch) -> None:
 @mutant(LATE, run=with_late_activations(workflows))
 def retry_ignores_late_results(patch: pytest.MonkeyPatch) -> None:
     """Late outcomes: a retry reruns a step that completed after the run failed."""
-    plant(patch, Replay, "_late_results", "if key in self._steps", "if False")
+    plant(patch, replay, "_late_results", "if key in run._steps", "if False")
 
 
 @mutant(LATE, run=with_late_activations(workflows_and_separate_reads))
@@ -195,7 +195,7 @@ def handover_ignores_steps(patch: pytest.MonkeyPatch) -> None:
 def misfit_goes_on(patch: pytest.MonkeyPatch) -> None:
     """A replay skips the outcome of a step that the code does not request."""
     plant(patch, Execution, "_apply_outcome", "raise self._missing_step(entry.name)", "return")
-    patch.setattr(Replay, "_check_new_steps", lambda *_: None)
+    patch.setattr(replay, "_check_new_steps", lambda *_: None)
 
 
 @mutant(PROGRESS, run=with_late_activations(workflows))

@@ -99,17 +99,13 @@ class CallingContext(HandleContext):
 
     # -- IDs ------------------------------------------------------------------------------------
 
-    def _id_for(self, call: Call) -> str:
-        """Return a new ID for a call made through a handle.
+    def _id_for_run(self, call: Call, group: str) -> str:
+        """Return a new ID for the run that a `start` call creates in `group`.
 
         If the calling code runs again and makes the same calls, they receive the same IDs. In a
         step, this can raise `TurnCancelled` or `InvalidArguments`.
         """
         raise NotImplementedError
-
-    def _id_for_run(self, call: Call, group: str) -> str:
-        """Return the ID of the run that a `start` call creates in `group`."""
-        return self._id_for(call)
 
     def _warn_of_own_start(self, island: IslandId, actor: ActorName, id: str, text: str) -> None:
         """Issue the warning `text` if the caller belongs to this actor's run `id`."""
@@ -165,7 +161,7 @@ class CallingStep(CallingContext):
 
         Later attempts receive the same key for the same call. Returns None if the step's options
         disable keys, or if the step has used up its optional keys, which are counted separately.
-        Can raise `TooLarge` or the errors of `_id_for`.
+        Can raise `TooLarge` or the errors of `_id_for_run`.
         """
         raise NotImplementedError
 

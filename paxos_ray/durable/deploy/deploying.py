@@ -353,7 +353,7 @@ class _Deployer:
 
     def _declare_limits(self) -> None:
         if (limits := self._wanted.limits) is not None:
-            change = limits.operation(self._client, self._name, is_declared=True)
+            change = limits.operation(self._name, is_declared=True)
             call_store(self._client, change, TIMEOUT_S)
 
     def _scale(self, hosts: int, is_declared: bool) -> None:

@@ -65,7 +65,7 @@ from paxos_ray.durable.workflows.diagnostics.log_sources import mark_of
 from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Execution
 from paxos_ray.durable.workflows.journal import Entry, Misfit
 from paxos_ray.durable.workflows.replay.history import History
-from paxos_ray.durable.workflows.run import noting_runs
+from paxos_ray.durable.workflows.run import pickled_ids
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER, digest_in, stored_keys
 from paxos_ray.machines.actors.schema.failure_messages import PINNED_MARK
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -343,7 +343,7 @@ class Activations:
         entries = [start._replace(time_ms=execution.loop.now_ms).pack(), *signals]
         # The store continues to retain children whose handles are in the arguments or the actor.
         children = set(continuation.children)
-        with noting_runs(children):
+        with pickled_ids.set(children):
             outcome = _stored_actor(turn, loaded)
         _pass_on_cancellation(turn, execution)
         update = RunUpdate(CONTINUED, entries=entries, children=sorted(children))

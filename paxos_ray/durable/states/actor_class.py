@@ -61,7 +61,7 @@ from paxos_ray.durable.states.state_pickling import (
 )
 from paxos_ray.durable.states.state_reducer import StateReducer
 from paxos_ray.durable.states.state_splitting import BuffersTooLarge, Packed, StateSplitter
-from paxos_ray.durable.transient import transient_names
+from paxos_ray.durable.transient import transients_of
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.classes.decorators import is_pinned, is_workflow
 from paxos_ray.machines.errors import (
@@ -146,7 +146,7 @@ class ActorClass:
         )
         self.pinned = frozenset(name for name in self.workflows if is_pinned(self.functions[name]))
         self.hosting = hosting_of(self.cls)
-        self.transients = transient_names(self.cls)
+        self.transients = tuple(transients_of(self.cls))
         self.has_only_attributes = has_only_attributes(self.cls)
 
         self.needs_loader = _choose_loader_check(self.application)

@@ -37,7 +37,7 @@ from paxos_ray.durable.workflows.journal import (
 )
 from paxos_ray.durable.workflows.loop import InlineExecutor
 from paxos_ray.durable.workflows.replay.step_identity import Seen, digest_of
-from paxos_ray.durable.workflows.run import noting_runs
+from paxos_ray.durable.workflows.run import pickled_ids
 from paxos_ray.durable.workflows.steps import Step
 from paxos_ray.handles.sending import Call, Message
 from paxos_ray.machines.actors.calls import recipient_of
@@ -304,7 +304,7 @@ class RunContext(ContextOfRun):
             raise InvalidArguments(f"continue_as_new for {method}: {error}") from None
         client = self._group.island._client  # noqa: SLF001 - same package
         children: set[str] = set()
-        with noting_runs(children):
+        with pickled_ids.set(children):
             arguments = pack_arguments(client, method, args, kwargs, may_be_large=True)
         check_size(f"the arguments of {method}", len(arguments))
         raise ContinueAsNew(arguments, children)

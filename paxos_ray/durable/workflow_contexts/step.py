@@ -15,7 +15,9 @@ outcome waits for both (rule "steps wait for room").
 import asyncio
 import os
 import threading
+import time
 from _thread import start_new_thread
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from datetime import UTC, datetime
@@ -23,7 +25,8 @@ from functools import partial
 from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from paxos_ray.client.waiting_writes import WaitingWrites
+from paxos_ray.client.flow_control import in_event_loop
+from paxos_ray.client.waiting_writes import CHECK_INTERVAL_S, WaitingWrites
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.context import ActorGroup
 from paxos_ray.durable.data.invocation import DetachedInvocation
@@ -33,7 +36,6 @@ from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.workflow_contexts.call_targets import FreeNumber
 from paxos_ray.durable.workflow_contexts.checkpoints import Checkpoint, pickle_value, value_digest
 from paxos_ray.durable.workflow_contexts.step_calls import StepCalls
-from paxos_ray.durable.workflows.attempts.step_output import WaitingOutput
 from paxos_ray.durable.workflows.journal import (
     CHECKPOINT,
     KEEP,
@@ -58,9 +60,6 @@ from paxos_ray.released_names import keep_names
 from paxos_ray.system.fork_safety import module_lock
 from paxos_ray.wire.errors import ProcessForked
 
-_CHECK_INTERVAL_S: Final = 0.05
-"""How often a step checks whether it was stopped while its checkpoint is being committed."""
-
 _MAX_PAUSE_S: Final = 1e9
 
 _first_use = module_lock(globals(), "_first_use", threading.RLock)
@@ -73,7 +72,7 @@ class StepGroup(ActorGroup, Protocol):
     code: ActorClass
 
 
-class _BackpressureCallbacks(NamedTuple):
+class _Backpressure(NamedTuple):
     """Callbacks for an attempt's buffered output and writes.
 
     The context owns both buffers, so passing its own methods would create a reference cycle that
@@ -83,9 +82,6 @@ class _BackpressureCallbacks(NamedTuple):
     group: StepGroup
     attempt: Attempt
     report: Callable[[Attempt, Entry], None]
-
-    def add_output(self, payload: bytes) -> None:
-        self.report(self.attempt, Entry(OUTPUT, payload=payload))
 
     def is_full(self) -> bool:
         return OVER_QUOTA in self.group.full()
@@ -101,6 +97,53 @@ class _BackpressureCallbacks(NamedTuple):
         if self.is_over():
             self.attempt.has_noticed = True
         return self.attempt.has_noticed
+
+
+class WaitingOutput:
+    """Buffers output while the island is full, and reports it in order. Thread-safe."""
+
+    def __init__(self, room: _Backpressure) -> None:
+        self._room = room
+        self._lock = threading.RLock()  # a signal handler may emit
+        self.payloads: deque[bytes] = deque()  # call `pass_on` after adding one
+        self._is_watched = False
+
+    def pass_on(self, loop: asyncio.AbstractEventLoop | None) -> bool:
+        """Report the buffered values, like `wait`.
+
+        The steps' event loop must not block. When called from `loop`, this returns True immediately
+        and the values are reported later.
+        """
+        if loop is None or not in_event_loop() or asyncio.get_running_loop() is not loop:
+            return self.wait()
+        if not self._is_watched:
+            self._watch(loop)
+        return True
+
+    def wait(self) -> bool:
+        """Block until all values are reported. Returns False if the attempt ends first."""
+        while not self.flush():
+            if self._room.is_over():
+                return False
+            time.sleep(CHECK_INTERVAL_S)
+        return True
+
+    def is_waiting(self) -> bool:
+        """Flush, and return whether any values remain that are still needed."""
+        return not (self.flush() or self._room.is_over())
+
+    def flush(self) -> bool:
+        """Report values unless the island is full. Returns whether the buffer is empty."""
+        with self._lock:
+            room = self._room
+            while self.payloads and not room.is_full():
+                room.report(room.attempt, Entry(OUTPUT, payload=self.payloads.popleft()))
+            return not self.payloads
+
+    def _watch(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._is_watched = self.is_waiting()
+        if self._is_watched:
+            loop.call_later(CHECK_INTERVAL_S, self._watch, loop)
 
 
 class StepContext(StepCalls):
@@ -265,21 +308,21 @@ class StepContext(StepCalls):
             return
         with _first_use:
             if self._unsent is None:
-                room = _BackpressureCallbacks(self._group, self._attempt, self._report)
-                self._unsent = WaitingOutput(room.add_output, room.is_full, room.is_over)
-        self._unsent.add(payload)
+                room = _Backpressure(self._group, self._attempt, self._report)
+                self._unsent = WaitingOutput(room)
+        self._unsent.payloads.append(payload)
 
     def _waiting_writes(self) -> WaitingWrites:
         with _first_use:
             if self._writes is None:
-                room = _BackpressureCallbacks(self._group, self._attempt, self._report)
+                room = _Backpressure(self._group, self._attempt, self._report)
                 self._writes = WaitingWrites(room.is_full, room.gives_up)
         return self._writes
 
     def _waits_for_room(self) -> bool:
         """Return whether the outcome must wait so that buffered output or writes are not lost."""
         if self._writes is not None and self._writes.may_be_waiting:
-            return not _BackpressureCallbacks(self._group, self._attempt, self._report).gives_up()
+            return not _Backpressure(self._group, self._attempt, self._report).gives_up()
         return self._unsent is not None and self._unsent.is_waiting()
 
     @property
@@ -368,7 +411,7 @@ class StepContext(StepCalls):
             self._check_wanted()
             self._attempt.on_saved = is_saved.set
             self._report(self._attempt, Entry(CHECKPOINT, payload=packed))
-            while not is_saved.wait(_CHECK_INTERVAL_S):
+            while not is_saved.wait(CHECK_INTERVAL_S):
                 self._check_wanted()
             self._checkpoint = packed
 

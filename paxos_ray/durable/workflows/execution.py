@@ -4,7 +4,7 @@ A workflow method is a coroutine with its own event loop, which has no clock or 
 can therefore make progress only when it receives an *entry*: a step outcome, timer, signal or
 cancellation. `_apply` delivers one entry and runs the loop until all tasks block again. The
 *journal* is the list of these entries. Since the method has no other input, applying the same
-entries to a new coroutine reproduces its state. `Replay` does this after a crash.
+entries to a new coroutine reproduces its state. `replay_journal` does this after a crash.
 
 New entries arrive in *activations*, each of which is one actor turn. `_record` applies an entry and
 adds the method's `Reaction` to it. Nothing takes effect immediately: entries, messages and new
@@ -130,8 +130,8 @@ class Workflow(Protocol):
 class Execution:
     """Executes the run whose first journal entry is `start`.
 
-    Run a `Replay` first, even for a new run. Then call `activate` for each activation and `unwind`
-    at the end. The method runs in a copy of the caller's context variables.
+    Call `replay_journal` first, even for a new run, then `activate` for each activation, and
+    `unwind` at the end. The method runs in a copy of the caller's context variables.
 
     During replay, `arguments` and `functions` detect whether new code passes different content or
     functions to steps with the same identity. Raises `Misfit`.
@@ -261,7 +261,7 @@ class Execution:
     # -- for the host ---------------------------------------------------------------------------
 
     def begin_replay(self, history: History) -> None:
-        """Prepare to apply the entries in `history`. Called by `Replay`."""
+        """Prepare to apply the entries in `history`. See `rehearse`."""
         self.is_replaying = True
         self._entries = history.entries
         self._patches = dict.fromkeys(history.patches, True)
@@ -277,7 +277,7 @@ class Execution:
         self.reads_functions |= bool(history.functions)
 
     def end_replay(self) -> None:
-        """Switch to new entries once the code has matched the journal. Called by `Replay`."""
+        """Switch to new entries once the code has matched the journal. See `replay_journal`."""
         self.is_replaying = False
         self._entries = self._retried_patches = ()
         self.arguments.end_replay()

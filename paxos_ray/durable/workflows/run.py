@@ -11,9 +11,8 @@ Stored actor state and journals contain pickles of these classes, so they must s
 
 import pickle
 from collections import deque
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 from concurrent.futures import Future
-from contextlib import contextmanager
 from contextvars import ContextVar
 from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -25,7 +24,7 @@ from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.durable.calling.context_base import current_parent
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.method_options import checked_id
-from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
+from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
 from paxos_ray.durable.workflows.client.relatives import Family, Relative
 from paxos_ray.durable.workflows.client.run_requests import RunRequests
 from paxos_ray.durable.workflows.client.run_waits import EndWait, next_output
@@ -56,7 +55,12 @@ ASK_TIMEOUT_S: Final = 60.0
 _GAP_WARNING: Final = "%r has dropped its oldest output, so this reader skips offsets %d to %d"
 
 
-_pickled_ids: ContextVar[set[str] | None] = ContextVar("paxos_ray pickled runs", default=None)
+pickled_ids: ContextVar[set[str] | None] = ContextVar("paxos_ray pickled runs", default=None)
+"""Collects the run IDs and `Stored` digests that are pickled while it is set.
+
+This tells a run that continues as new which children and large values it passes on, so that the
+store can retain them.
+"""
 
 
 class Run[R](Identified):
@@ -154,12 +158,12 @@ class Run[R](Identified):
             RunCancelled: The run was cancelled.
             TimedOut: The run did not finish in time. It keeps running.
         """
-        value: R = self._end_wait(timeout_s).result()
+        value: R = self._end_wait(self._blocking, timeout_s).result()
         return value
 
     async def result_async(self, timeout_s: Duration | None = None) -> R:
         """Async version of `result`. Cancelling it does not cancel the run."""
-        value: R = await self._end_wait(timeout_s).result_async()
+        value: R = await self._end_wait(self._awaiting, timeout_s).result_async()
         return value
 
     def __await__(self) -> Generator[Any, None, R]:
@@ -176,12 +180,12 @@ class Run[R](Identified):
         Returns:
             The status after the run ends or the timeout expires.
         """
-        self._end_wait(timeout_s).wait()
+        finish(self._end_wait(self._blocking, timeout_s).reply(must_end=False))
         return self.status()
 
     async def wait_async(self, timeout_s: Duration | None = None) -> RunStatus:
         """Async version of `wait`."""
-        await self._end_wait(timeout_s).wait_async()
+        await self._end_wait(self._awaiting, timeout_s).reply(must_end=False)
         return await self.status_async()
 
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> RunStatus:
@@ -381,7 +385,7 @@ class Run[R](Identified):
             TooManyMessages: The run has 10,000 unanswered requests, or too many signals wait.
         """
         key = IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms)
-        asking = self._asking(Blocking(self._client), name, timeout_s)
+        asking = _asking(self._blocking, name, timeout_s)
         # Outside the coroutine, which would turn a workflow's StopIteration into a RuntimeError.
         return asking.load(finish(asking.encoded_reply(value, key, compare_by)))
 
@@ -397,7 +401,7 @@ class Run[R](Identified):
     ) -> Any:
         """Async version of `ask`. Cancelling it does not withdraw the request."""
         key = IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms)
-        asking = self._asking(awaiting(self._client), name, timeout_s)
+        asking = _asking(self._awaiting, name, timeout_s)
         return asking.load(await asking.encoded_reply(value, key, compare_by))
 
     def cancel(self, *, force: bool = False, children: bool = False) -> bool:
@@ -691,16 +695,8 @@ class Run[R](Identified):
         name = RunName(self.group, self._actor, self.id)
         return RunRequests(awaiting(self._client), name, self, self._owner)
 
-    def _asking(self, waiter: Waiter, name: str, timeout_s: Duration | None) -> Asking:
-        from paxos_ray.durable.workflows.client.asking import Asking  # most programs never ask
-
-        run = RunName(self.group, self._actor, self.id)
-        return Asking(waiter, run, self, self._owner, name, timeout_s)
-
-    def _end_wait(self, timeout_s: Duration | None) -> EndWait:
-        name = RunName(self.group, self._actor, self.id)
-        is_new = real_time.monotonic() < self._new_until
-        return EndWait(self._client, name, self, self._owner, timeout_s, is_new)
+    def _end_wait(self, requests: RunRequests, timeout_s: Duration | None) -> EndWait:
+        return EndWait(requests, timeout_s, is_new=real_time.monotonic() < self._new_until)
 
     def _family(self, most: int = maxsize) -> Family:
         return finish(self._blocking.family(most))
@@ -779,19 +775,11 @@ class RunFollower:
 
 def note_pickled(id: str) -> None:
     """Record the ID of a run handle, or the digest of a `Stored`, as it is pickled."""
-    if (ids := _pickled_ids.get()) is not None:
+    if (ids := pickled_ids.get()) is not None:
         ids.add(id)
 
 
-@contextmanager
-def noting_runs(ids: set[str]) -> Iterator[None]:
-    """Collect in `ids` the run IDs and `Stored` digests pickled within the `with` block.
+def _asking(requests: RunRequests, name: str, timeout_s: Duration | None) -> Asking:
+    from paxos_ray.durable.workflows.client.asking import Asking  # most programs never ask
 
-    This tells a run that continues as new which children and large values it passes on, so that the
-    store can retain them.
-    """
-    token = _pickled_ids.set(ids)
-    try:
-        yield
-    finally:
-        _pickled_ids.reset(token)
+    return Asking(requests, name, timeout_s)

@@ -41,7 +41,7 @@ from paxos_ray.durable.workflows.activation.effects import Effects
 from paxos_ray.durable.workflows.activation.reaction import Answer
 from paxos_ray.durable.workflows.journal import Entry, Misfit, ends_with_retry
 from paxos_ray.durable.workflows.replay.history import History
-from paxos_ray.durable.workflows.replay.replay import Replay
+from paxos_ray.durable.workflows.replay.replay import replay_journal
 from paxos_ray.machines.actors.schema.run_rows import RUNNING, WAITING
 from paxos_ray.machines.classes.decorators import is_live
 from paxos_ray.machines.classes.running_method import workflow_threads
@@ -395,7 +395,7 @@ class LocalActivations(WatchedActivations):
         replay = _TracedRun(run.runner, turn, history.entries[0])
         try:
             with replay.active(turn), replay.watch.watching():
-                Replay(replay.execution, history).complete(self._runner.now_ms())
+                replay_journal(replay.execution, history, self._runner.now_ms())
                 found = next(_differences(run, ending, replay), "")
         except Misfit as misfit:
             found = str(misfit)

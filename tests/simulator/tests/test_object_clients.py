@@ -271,7 +271,7 @@ BUGS = {
         "A conditional put ignores the version of the key.",
         Map,
         "put_if_version",
-        "self._version(key) != version",
+        "version != (0 if row is None else row[1])",
         "False",
     ),
     "raised_and_not_undone": Bug(

@@ -24,7 +24,7 @@ from paxos_ray.durable.workflows.client.request_names import describe_signal
 from paxos_ray.durable.workflows.execution import Execution
 from paxos_ray.durable.workflows.journal import Misfit, Version
 from paxos_ray.durable.workflows.replay.history import History
-from paxos_ray.durable.workflows.replay.replay import Replay
+from paxos_ray.durable.workflows.replay.replay import rehearse, replay_journal
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.errors import InvalidArguments, MigrationFailed, UnknownObject, format_error
@@ -63,7 +63,7 @@ class CheckedReplay:
         self._may_be_new = self._has_lost_code or known.version not in (0, loaded.runner.version)
 
     def complete(self, now_ms: int | None) -> None:
-        """See `Replay.complete`."""
+        """See `replay_journal`."""
         loaded = self._loaded
         execution = loaded.execution
         has_begun = len(self._history.entries) > 1
@@ -78,7 +78,7 @@ class CheckedReplay:
             loaded.workflow.refuse_renames()
         if is_new:
             self._check_signals()
-        Replay(execution, self._history).complete(now_ms, self._content_misfit)
+        replay_journal(execution, self._history, now_ms, self._content_misfit)
         if is_new:
             check_waiting_values(self._turn, self._history, loaded, self._known.is_pinned)
 
@@ -157,7 +157,7 @@ class CheckedReplay:
             copy.note_given()
         with copy.active(turn):
             try:
-                Replay(execution, self._history).rehearse()
+                rehearse(execution, self._history)
             finally:
                 execution.unwind()
                 turn.timed_from = real_time.monotonic()

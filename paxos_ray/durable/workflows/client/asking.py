@@ -19,26 +19,23 @@ from paxos_ray.client.outages import timed_out
 from paxos_ray.client.program_end import result_of
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import warn_of_repeat
-from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.context_base import CallingStep, calling_step
 from paxos_ray.durable.calling.dependency import Dependency
-from paxos_ray.durable.calling.large_values import RunName, placeholder
 from paxos_ray.durable.calling.port import lazy_hosts, note_use
 from paxos_ray.durable.calling.run_waiting import describe_wait, reply_to_request, taken_reply
-from paxos_ray.durable.calling.waiters import Waiter, reporting_to
+from paxos_ray.durable.calling.waiters import reporting_to
 from paxos_ray.durable.data.protocol import decode_reply
-from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
 from paxos_ray.durable.workflows.client.request_names import (
     describe_signal,
     queue_name,
     request_key,
     signal_name,
 )
+from paxos_ray.durable.workflows.client.run_requests import RunRequests
 from paxos_ray.durable.workflows.client.run_waits import submit_wait
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey, digest_level
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.actors.calls import Change, Query, Store, change_of, query_of, wire_name
-from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.request_rows import (
     MIN_REPLY_TTL_MS,
     NO_REPLY,
@@ -55,7 +52,6 @@ from paxos_ray.machines.operations import with_key
 from paxos_ray.machines.replies import RAISED
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.machines.values.limits import within_name_limit
-from paxos_ray.machines.values.scalar_types import ATOMS
 from paxos_ray.system import real_time
 from paxos_ray.wire.errors import Overloaded, TimedOut
 from paxos_ray.wire.large_values import Content
@@ -81,31 +77,14 @@ step_waits: dict[Future[bytes], StepWait] = {}
 
 
 class Asking:
-    """One named request to a run.
+    """One named request to a run."""
 
-    `handle` represents the run in errors and digests. For `owner`, see `RunRequests`.
-    """
+    __slots__ = "_began", "_client", "_dependency", "_has_step_key", "_limit_s", "_name", "_run"
 
-    __slots__ = (
-        *("_began", "_client", "_dependency", "_handle", "_has_step_key", "_limit_s", "_name"),
-        *("_owner", "_run", "_waiter"),
-    )
-
-    def __init__(
-        self,
-        waiter: Waiter,
-        run: RunName,
-        handle: object,
-        owner: Parent | None,
-        name: str,
-        timeout_s: Duration | None,
-    ) -> None:
-        refuse_nested_call(waiter.client.island)
-        self._waiter = waiter
-        self._client = waiter.client
+    def __init__(self, run: RunRequests, name: str, timeout_s: Duration | None) -> None:
+        refuse_nested_call(run.client.island)
         self._run = run
-        self._handle = handle
-        self._owner = owner
+        self._client = run.client
         self._name = within_name_limit("a request's name", text("a request's name", name))
         self._limit_s = limit_of(timeout_s)
         self._began = real_time.monotonic()
@@ -129,19 +108,20 @@ class Asking:
     ) -> bytes:
         """Send the request and wait for its reply."""
         compared = value if compare_by is None else text("compare_by", compare_by)
-        packed = await self._pack(value)
+        packed = await self._run.pack("ask", value, self._send_limit_s())
         refusals: Collection[str] = ()
         if key is None and (step := calling_step()) is not None:
-            call: Call = self._handle, ("ask", self._name, value), {}
+            call: Call = self._run.handle, ("ask", self._name, value), {}
             key = step._key_for_call(self._client.island_id, call)
             self._has_step_key = key is not None
             refusals = step._refusals()
         elif key is None:
             warn_of_repeat(self._client, "ask")
         if key is None:
-            request = self._request(request_key(self._run, self._generated_key()), compared=None)
+            generated = request_key(self._run.name, self._generated_key())
+            request = self._request(generated, compared=None)
         else:
-            request = self._request(request_key(self._run, key, refusals), compared)
+            request = self._request(request_key(self._run.name, key, refusals), compared)
         reply = await self._reply_to(request, packed, key)
         if key is None and (len(reply) > _EARLY_FREE_BYTES or request.ttl_ms > MIN_REPLY_TTL_MS):
             self._free(request.idempotency_key)
@@ -152,26 +132,20 @@ class Asking:
     ) -> bytes:
         async def send_and_wait() -> bytes:
             with reporting_to(key):
-                reply = await self._send(request, packed)
+                if lazy_hosts:  # an embedded island starts a group's hosts on first use
+                    note_use(self._client, self._run.name.group)
+                reply = await self._run.send_value("ask", packed, partial(self._write, request))
             return await self._wait(request.idempotency_key) if reply == NO_REPLY else reply
 
-        callee = Callee(*self._run).with_request(request.idempotency_key)
-        dependency = Dependency.of_caller(self._client.island_id, callee, self._owner)
+        callee = Callee(*self._run.name).with_request(request.idempotency_key)
+        dependency = Dependency.of_caller(self._client.island_id, callee, self._run.owner)
         if dependency is None:
             return await send_and_wait()
         self._dependency = dependency
         dependency.begin()
-        reply = await taken_reply(dependency, self._waiter.call_until_answered, send_and_wait)
+        reply = await taken_reply(dependency, self._run.waiter.call_until_answered, send_and_wait)
         dependency.end()
         return reply
-
-    async def _pack(self, value: Any) -> bytes:
-        caller = ActorCaller.of(self._client, self._run.group)
-        if type(value) not in ATOMS:  # its pickle may name classes of the deployed application
-            await caller.learn_source(self._waiter, self._send_limit_s())
-        return pack_arguments(
-            self._client, "ask", (value,), {}, caller.known_classes, may_be_large=True
-        )
 
     def _generated_key(self) -> IdempotencyKey:
         """Return a key that retains the reply as long as the caller may be disconnected."""
@@ -180,30 +154,15 @@ class Asking:
         return IdempotencyKey(secrets.token_hex(16), ttl_ms)
 
     def _request(self, key: IdempotencyKey, compared: Any) -> OpenRequest:
-        call = self._run.group, wire_name(Store.ask_run), ()
+        call = self._run.name.group, wire_name(Store.ask_run), ()
         keyed = key.attach(call, ([], {}), (self._name, compared), {}, digest_level(self._client))
         _, _, (_, _, digest, _) = keyed
         request_id = request_id_for(key.key, nonce=secrets.token_hex(6))
         return OpenRequest(request_id, key.key, key.ttl_ms, digest)
 
-    async def _send(self, request: OpenRequest, packed: bytes) -> bytes:
-        """Send a request. Returns an earlier reply with the same key, or `NO_REPLY`."""
-        if lazy_hosts:  # an embedded island starts a group's hosts on first use
-            note_use(self._client, self._run.group)
-        if len(packed) <= MESSAGE_BYTES:
-            return await self._write(request, packed, content=None)
-        loan = await self._waiter.lend("ask", packed)
-        try:
-            reference = placeholder(loan.content, is_call=True)
-            reply = await self._write(request, reference, loan.content)
-        finally:
-            loan.end()
-        if (sharing := self._run.sharing(packed)) is not None:
-            await self._waiter.write(sharing)
-        return reply
-
     async def _write(self, request: OpenRequest, packed: bytes, content: Content | None) -> bytes:
-        group, actor, id = self._run
+        """Send a request. Returns an earlier reply with the same key, or `NO_REPLY`."""
+        group, actor, id = self._run.name
         change = change_of(
             group,
             Store.ask_run,
@@ -214,20 +173,22 @@ class Asking:
             large_value=None if content is None else (content.id, content.reference),
         )
         keyed = with_key(change, request.idempotency_key, request.ttl_ms, request.digest)
-        return await self._waiter.write_within(cast("Change[bytes]", keyed), self._send_limit_s())
+        return await self._run.waiter.write_within(
+            cast("Change[bytes]", keyed), self._send_limit_s()
+        )
 
     async def _wait(self, key: str) -> bytes:
         client = self._client
-        group, actor, id = self._run
+        group, actor, id = self._run.name
         query = query_of(group, Store.request_reply, actor, id, key)
-        reply = submit_wait(client, self._run, reply_to_request(client, self._run, key))
+        reply = submit_wait(client, self._run.name, reply_to_request(client, self._run.name, key))
         try:
             if (step := calling_step()) is not None:
                 step_waits[reply] = StepWait(step, query, reply_topic(key))
             is_done = Response[None]()
             reply.add_done_callback(lambda _: is_done.set_result(None))
             try:
-                await self._waiter.result(is_done, self._remaining_s())
+                await self._run.waiter.result(is_done, self._remaining_s())
             except TimedOut:
                 pass
             else:
@@ -240,7 +201,7 @@ class Asking:
     async def _read_after_timeout(self, query: Query[bytes | Plain[RunRecord]]) -> bytes:
         """Return the reply if it is now committed, or raise `TimedOut` with the reason."""
         try:
-            found = await self._waiter.ask(query, ANSWER_S)
+            found = await self._run.waiter.ask(query, ANSWER_S)
         except TimedOut, Overloaded:
             reason = "The island is not responding"
         else:
@@ -251,14 +212,14 @@ class Asking:
             if run.state == WAITING and describe_signal(queue_name(self._name)) in run.note:
                 reason += ", so it may have read this one without calling reply or fail"
         raise timed_out(
-            f"{self._handle!r} did not reply to {self._name!r} within {self._limit_s:g} s. "
+            f"{self._run.handle!r} did not reply to {self._name!r} within {self._limit_s:g} s. "
             f"{reason}. The request was not withdrawn, so repeat it only with the same "
             "idempotency_key"
         )
 
     def _free(self, key: str) -> None:
         """Remove a reply without waiting. If that fails, the reply expires."""
-        group = self._run.group
+        group = self._run.name.group
         freeing = change_of(group, Store.free_keys, [(group, key)])
         submit = partial(self._client.submit, freeing, Response[None](), is_query=False)
         shared_loop().call_soon_threadsafe(submit)

@@ -14,7 +14,7 @@ these rules.
 """
 
 import pickle
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from sys import maxsize
@@ -48,7 +48,14 @@ from paxos_ray.durable.workflows.reports import (
 )
 from paxos_ray.handles.idempotency import IdempotencyKey, digest_level
 from paxos_ray.handles.sending import Message, send_with_turn
-from paxos_ray.machines.actors.calls import Change, Store, change_of, query_of, recipient_of
+from paxos_ray.machines.actors.calls import (
+    AsyncStoreReader,
+    Change,
+    Store,
+    change_of,
+    query_of,
+    recipient_of,
+)
 from paxos_ray.machines.actors.schema.answers import LoadedActor
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.rows import Plain, parser_of, plain_row
@@ -111,25 +118,28 @@ class RunRequests:
             is no calling step, such as in a thread started by a step.
     """
 
-    __slots__ = ("_ask", "_client", "_handle", "_name", "_owner", "_waiter")
+    __slots__ = ("client", "handle", "name", "owner", "waiter")
 
     def __init__(
         self, waiter: Waiter, name: RunName, handle: object, owner: Parent | None = None
     ) -> None:
-        self._waiter = waiter
-        self._client = waiter.client
-        self._name = name
-        self._handle = handle
-        self._owner = owner
-        self._ask = waiter.reader(name.group)
+        self.waiter = waiter
+        self.client = waiter.client
+        self.name = name
+        self.handle = handle
+        self.owner = owner
+
+    @property
+    def _ask(self) -> AsyncStoreReader:
+        return self.waiter.reader(self.name.group)
 
     # -- reads ----------------------------------------------------------------------------------
 
     async def status(self, timeout_s: Duration) -> RunStatus:
         """See `Run.status`. This can deliver an error to a parent (rule "delivered errors")."""
         if program_waits.is_stopping:
-            island = self._client.island_id
-            program_waits.note_poll(program_waits.Target(island, self._name.group, self._name.key))
+            island = self.client.island_id
+            program_waits.note_poll(program_waits.Target(island, self.name.group, self.name.key))
         status = await self._read_status(timeout_s)
         reported = None
         # A handler may retry the run before the store is told, so read the status again.
@@ -140,7 +150,7 @@ class RunRequests:
 
     async def history(self) -> RunHistory:
         """See `Run.history`. Delivers errors in the same way as `status`."""
-        read = partial(read_history, self._ask, self._name.key, self._name.id)
+        read = partial(read_history, self._ask, self.name.key, self.name.id)
         history = await read()
         reported = None
         while history.status.changed != reported and await self._take_error(history.status):
@@ -150,7 +160,7 @@ class RunRequests:
 
     async def family(self, most: int = maxsize) -> Family:
         """See `read_family`."""
-        return await read_family(self._ask, self._name.key, self._name.id, most)
+        return await read_family(self._ask, self.name.key, self.name.id, most)
 
     async def is_under_way(self, dependency: Dependency, timeout_s: Duration) -> bool:
         """Return whether a step that is about to wait for the run has anything to wait for.
@@ -160,11 +170,11 @@ class RunRequests:
         status = await self._read_status(timeout_s)
         if status.state != FAILED:
             return not status.has_ended
-        return await dependency.take_failure(self._waiter.call_until_answered)
+        return await dependency.take_failure(self.waiter.call_until_answered)
 
     async def _read_status(self, timeout_s: Duration) -> RunStatus:
-        ask = self._waiter.reader(self._name.group, timeout_s)
-        return await read_status(ask, self._name.key, self._name.id)
+        ask = self.waiter.reader(self.name.group, timeout_s)
+        return await read_status(ask, self.name.key, self.name.id)
 
     async def _take_error(self, status: RunStatus) -> bool:
         """Tell the store that the calling run is about to learn of this run's failure.
@@ -174,10 +184,10 @@ class RunRequests:
         """
         if status.state != FAILED:
             return False
-        dependency = Dependency.of_caller(self._client.island_id, Callee(*self._name), self._owner)
+        dependency = Dependency.of_caller(self.client.island_id, Callee(*self.name), self.owner)
         if dependency is None:
             return False
-        await dependency.take_failure_if_parent(self._waiter.call_until_answered)
+        await dependency.take_failure_if_parent(self.waiter.call_until_answered)
         return True
 
     # -- signals and cancellations --------------------------------------------------------------
@@ -196,26 +206,41 @@ class RunRequests:
             raise InvalidArguments(f"the signal name {name!r} is reserved for requests: use ask")
         key = IdempotencyKey.checked(idempotency_key, ttl_ms)
         compared = value if compare_by is None else text("compare_by", compare_by)
-        caller = ActorCaller.of(self._client, self._name.group)
-        if type(value) not in ATOMS:  # its pickle may name classes of the deployed application
-            await caller.learn_source(self._waiter)
-        packed_value = pack_arguments(
-            self._client, "signal", (value,), {}, caller.known_classes, may_be_large=True
-        )
+        packed = await self.pack("signal", value)
         key = self._key_of_signal(key, name, value)
-        if len(packed_value) <= MESSAGE_BYTES:
-            payload = pickle.dumps((name, packed_value), 5)
-            await self._notify(SIGNAL_RUN, payload, key, name, compared)
-            return
-        # A large value is sent to the citizens outside the log. The signal holds only a reference.
-        loan = await self._waiter.lend("signal", packed_value)
+
+        async def send(packed: bytes, content: Content | None) -> None:
+            payload = pickle.dumps((name, packed), 5)
+            await self._notify(SIGNAL_RUN, payload, key, name, compared, content=content)
+
+        await self.send_value("signal", packed, send)
+
+    async def pack(self, method: str, value: Any, limit_s: float | None = None) -> bytes:
+        """Pickle the value of a signal or a request, as the only argument of `method`."""
+        caller = ActorCaller.of(self.client, self.name.group)
+        if type(value) not in ATOMS:  # its pickle may name classes of the deployed application
+            await caller.learn_source(self.waiter, limit_s)
+        return pack_arguments(
+            self.client, method, (value,), {}, caller.known_classes, may_be_large=True
+        )
+
+    async def send_value[T](
+        self, method: str, packed: bytes, send: Callable[[bytes, Content | None], Awaitable[T]]
+    ) -> T:
+        """Call `send` with the result of `pack`, or with a placeholder and the large value.
+
+        A large value is sent to the citizens outside the log, which holds only a reference.
+        """
+        if len(packed) <= MESSAGE_BYTES:
+            return await send(packed, None)
+        loan = await self.waiter.lend(method, packed)
         try:
-            payload = pickle.dumps((name, placeholder(loan.content, is_call=True)), 5)
-            await self._notify(SIGNAL_RUN, payload, key, name, compared, content=loan.content)
+            result = await send(placeholder(loan.content, is_call=True), loan.content)
         finally:
             loan.end()
-        if (sharing := self._name.sharing(packed_value)) is not None:
+        if (sharing := self.name.sharing(packed)) is not None:
             await self._write(sharing)
+        return result
 
     def _key_of_signal(
         self, key: IdempotencyKey | None, name: str, value: Any
@@ -226,10 +251,10 @@ class RunRequests:
         """
         if key is None:
             if (step := calling_step()) is not None:
-                key = step._key_for_call(self._client.island_id, (self._handle, (name, value), {}))
+                key = step._key_for_call(self.client.island_id, (self.handle, (name, value), {}))
             elif task_origin.get():  # a step's Ray task may also run again, but gets no keys
-                warn_of_repeat(self._client, "signal")
-        _, actor, id = self._name
+                warn_of_repeat(self.client, "signal")
+        _, actor, id = self.name
         return None if key is None else key.within(topic(actor, f"{len(id)}:{id}"))
 
     async def cancel(self, force: bool, children: bool) -> bool:
@@ -260,10 +285,10 @@ class RunRequests:
         def operation(is_committed: bool) -> Change[bool]:
             plain = self._operation(Store.notify_run, order, payload, is_committed)
             if content is not None:
-                plain = self._name.keeping(content, plain)
+                plain = self.name.keeping(content, plain)
             if key is None:
                 return plain
-            level = digest_level(self._client)
+            level = digest_level(self.client)
             return cast("Change[bool]", key.attach(plain, ([], {}), compared, {}, level))
 
         if self._send_with_turn(operation(is_committed=True), len(payload), (order, *compared)):
@@ -281,7 +306,7 @@ class RunRequests:
         if version != _NOT_CHOSEN_YET:
             return version
         context = calling_context()
-        if context is not None and context._is_of(self._client.island_id, self._actor):
+        if context is not None and context._is_of(self.client.island_id, self.actor):
             return None  # the run cannot resume until the caller releases its actor
         return await self._chosen_version()
 
@@ -304,7 +329,7 @@ class RunRequests:
 
         step = text("from_step", from_step)
         history = await self.history()
-        plan = await plan_rewind(self._waiter, self._name, self._handle, history, step, new_keys)
+        plan = await plan_rewind(self.waiter, self.name, self.handle, history, step, new_keys)
         version = await self._send_retry(plan.options, keep_version)
         plan.warn()
         return version
@@ -346,20 +371,20 @@ class RunRequests:
         The run is retried regardless, so island errors are suppressed.
         """
         deadline = Deadline(CHOICE_TIMEOUT_S)
-        query = query_of(self._name.group, Store.run_versions, [(self._name.key, self._name.id)])
+        query = query_of(self.name.group, Store.run_versions, [(self.name.key, self.name.id)])
         with suppress(PaxosError):
             while not deadline.expired:
-                (found,) = await self._waiter.ask(query, CHOICE_TIMEOUT_S)
+                (found,) = await self.waiter.ask(query, CHOICE_TIMEOUT_S)
                 if found is None:
                     break
                 record, version = parser_of(RunRecord)(found[0]), parser_of(RunVersion)(found[1])
                 if record.state in ENDED or not version.is_moving:
                     if version.misfit:
-                        log.warning(_MISFIT, self._handle, version.version, escaped(version.misfit))
+                        log.warning(_MISFIT, self.handle, version.version, escaped(version.misfit))
                     return version.version
                 if record.state == QUEUED and await self._is_held_up(record):
                     break
-                await self._waiter.sleep(POLL_INTERVAL_S)
+                await self.waiter.sleep(POLL_INTERVAL_S)
         return None
 
     async def _is_held_up(self, queued: RunRecord) -> bool:
@@ -388,7 +413,7 @@ class RunRequests:
                 raise timed_out(
                     f"the step {name!r} was not restarted: no host has loaded its run yet"
                 )
-            await self._waiter.sleep(_RESTART_DELAY_S)
+            await self.waiter.sleep(_RESTART_DELAY_S)
             count = await self._restart(name, limit_s)
         if count > 1:
             raise InvalidArgument(
@@ -402,12 +427,12 @@ class RunRequests:
 
         The host restarts the step only if exactly one has this name or ID; see `StepQueue.restart`.
         """
-        group, actor, id = self._name
+        group, actor, id = self.name
         response = Response[int](CALL_BYTES)
-        self._client.flow_control.force(CALL_BYTES)  # calls behind the run may take all capacity
+        self.client.flow_control.force(CALL_BYTES)  # calls behind the run may take all capacity
         call = Call(actor, RESTART_STEP, pickle.dumps((id, name), 5), response)
-        ActorCaller.of(self._client, group).add(call)
-        return await self._waiter.result(response, limit_s)
+        ActorCaller.of(self.client, group).add(call)
+        return await self.waiter.result(response, limit_s)
 
     async def _detached_phase(self, name: str) -> str | None:
         """Return the phase of a matching detached step that is running or starting, if any."""
@@ -425,7 +450,7 @@ class RunRequests:
         if self._is_in_handler():
             if self._send_from_handler(self._operation(Store.delete_run, is_committed=True)):
                 return
-        group, actor, id = self._name
+        group, actor, id = self.name
         # The journal lists the idempotency keys kept for a retry, and is deleted with the run.
         record = await read_record(self._ask, actor, id)
         keys = await read_kept_keys(self._ask, record)
@@ -440,15 +465,16 @@ class RunRequests:
     # -- the caller -----------------------------------------------------------------------------
 
     @property
-    def _actor(self) -> ActorName:
-        return ActorName(self._name.group, self._name.key)
+    def actor(self) -> ActorName:
+        """The run's actor."""
+        return ActorName(self.name.group, self.name.key)
 
     def _asking_run(self) -> Plain[Parent] | None:
         """Return the calling step's run as a plain `Parent` tuple, or None outside a step."""
         step = calling_step()
         if step is None:
             return None
-        parent = step._parent_on(self._client.island_id)
+        parent = step._parent_on(self.client.island_id)
         return None if parent is None else plain_row(parent)
 
     def _asking_timer(self) -> Plain[Parent] | None:
@@ -458,15 +484,15 @@ class RunRequests:
         retry later.
         """
         context = calling_context()
-        if context is None or not context._is_timer_of(self._client.island_id, self._actor):
+        if context is None or not context._is_timer_of(self.client.island_id, self.actor):
             return None
-        return plain_row(Parent(*self._actor, id="", is_cleanup=False))
+        return plain_row(Parent(*self.actor, id="", is_cleanup=False))
 
     def _is_in_handler(self) -> bool:
         """Return whether the caller is a failure handler of the run's actor."""
         context = calling_context()
         return context is not None and context._handles_failures_of(
-            self._client.island_id, self._actor
+            self.client.island_id, self.actor
         )
 
     # -- sending --------------------------------------------------------------------------------
@@ -484,14 +510,14 @@ class RunRequests:
     def _send_with_turn(self, operation: Operation, size: int, call: tuple[Any, ...]) -> bool:
         """See `send_with_turn`. Replay identifies the message by the arguments in `call`."""
         message = Message(
-            island=self._client.island_id,
-            store=self._name.group,
+            island=self.client.island_id,
+            store=self.name.group,
             operation=operation,
             delay_ms=0,
             size=size,
-            call=(self._handle, call, {}),
+            call=(self.handle, call, {}),
         )
-        return send_with_turn(self._client, message)
+        return send_with_turn(self.client, message)
 
     def _operation[**P, T](
         self,
@@ -501,11 +527,11 @@ class RunRequests:
         **kwargs: P.kwargs,
     ) -> Change[T]:
         """Build the change that calls a store method for this run."""
-        group, actor, id = self._name
+        group, actor, id = self.name
         if lazy_hosts:  # an embedded island starts a group's hosts on first use
-            note_use(self._client, group)
+            note_use(self.client, group)
         return change_of(group, method, actor, id, *args, **kwargs)
 
     async def _write[T](self, operation: Change[T]) -> T:
         """Write a change. All except messages pass through here, so a subclass can guard them."""
-        return await self._waiter.write(operation)
+        return await self.waiter.write(operation)

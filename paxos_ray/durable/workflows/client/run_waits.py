@@ -28,13 +28,12 @@ from paxos_ray.durable.calling.context_base import CallingContext, calling_step
 from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.large_values import RunName, content_of, expand
 from paxos_ray.durable.calling.run_waiting import describe_wait, output_of, reply_of
-from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
+from paxos_ray.durable.calling.waiters import Blocking, Waiter, finish
 from paxos_ray.durable.data.protocol import ActorName, decode_reply
 from paxos_ray.durable.workflows.client.run_requests import RunRequests
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.erasure_rows import ERASED_NOTE
-from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.schema.rows import fields_of, parser_of
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -62,79 +61,50 @@ MAX_LOOKUP_S: Final = 0.1
 
 
 class EndWait:
-    """One wait for the named run to end. See `Run` for the methods' documentation.
+    """One wait for a run to end. See `Run` for the methods' documentation."""
 
-    `handle` represents the run in errors. For `owner`, see `RunRequests`.
-    """
+    __slots__ = ("_client", "_dependency", "_is_new", "_limit_s", "_run")
 
-    __slots__ = ("_client", "_dependency", "_handle", "_is_new", "_limit_s", "_name", "_owner")
-
-    def __init__(
-        self,
-        client: Client,
-        name: RunName,
-        handle: object,
-        owner: Parent | None,
-        timeout_s: Duration | None,
-        is_new: bool,
-    ) -> None:
+    def __init__(self, run: RunRequests, timeout_s: Duration | None, is_new: bool) -> None:
+        self._run = run
+        self._client = run.client
         self._is_new = is_new  # see `announced_reply`
-        self._client = client
-        self._name = name
-        self._handle = handle
-        self._owner = owner
         self._limit_s = limit_of(timeout_s)
-        self._dependency = Dependency.of_caller(client.island_id, Callee(*name), owner)
+        self._dependency = Dependency.of_caller(run.client.island_id, Callee(*run.name), run.owner)
 
     def result(self) -> Any:
         """See `Run.result`."""
-        waiter = Blocking(self._client)
-        reply = finish(self._begin(waiter))
-        try:
-            if not _finishes_within(reply, self._limit_s):
-                finish(self._check_ended(waiter))
-            return self._load(result_of(reply))
-        finally:
-            reply.cancel()
+        return self._load(finish(self.reply(must_end=True)))
 
     async def result_async(self) -> Any:
         """See `Run.result_async`."""
-        waiter = awaiting(self._client)
-        reply = await self._begin(waiter)
-        try:
-            if self._limit_s is not None and not await _is_done_within(reply, self._limit_s):
-                await self._check_ended(waiter)
-            packed = await result_of_async(reply)
-        finally:
-            reply.cancel()
+        packed = await self.reply(must_end=True)
         if content_of(packed) is None:
             return self._load(packed)
         return await asyncio.to_thread(self._load, packed)  # fetching a large value blocks
 
-    def wait(self) -> None:
-        """Wait until the run ends with any outcome or the timeout expires."""
-        reply = finish(self._begin(Blocking(self._client)))
+    async def reply(self, must_end: bool) -> bytes:
+        """Wait for the run's *reply*: its pickled result or error.
+
+        After the timeout, raises `TimedOut` if the run `must_end`, and otherwise returns `b""`.
+        """
+        reply = await self._begin()
+        is_blocking = isinstance(self._run.waiter, Blocking)
         try:
-            if _finishes_within(reply, self._limit_s):
-                result_of(reply)  # raises errors from the wait, but not the run's own error
+            if is_blocking:
+                is_in_time = _finishes_within(reply, self._limit_s)
+            else:
+                is_in_time = self._limit_s is None or await _is_done_within(reply, self._limit_s)
+            if not is_in_time:
+                if not must_end:
+                    return b""
+                await self._check_ended()
+            return result_of(reply) if is_blocking else await result_of_async(reply)
         finally:
             reply.cancel()
 
-    async def wait_async(self) -> None:
-        """Async version of `wait`."""
-        reply = await self._begin(awaiting(self._client))
-        try:
-            if self._limit_s is None or await _is_done_within(reply, self._limit_s):
-                await result_of_async(reply)
-        finally:
-            reply.cancel()
-
-    def _requests(self, waiter: Waiter) -> RunRequests:
-        return RunRequests(waiter, self._name, self._handle, self._owner)
-
-    async def _begin(self, waiter: Waiter) -> Future[bytes]:
-        """Start waiting. Returns a future for the run's *reply*: its pickled result or error."""
-        client = self._client
+    async def _begin(self) -> Future[bytes]:
+        client, name = self._client, self._run.name
         step = calling_step()
         # A step that waits for an open run depends on that run's actor, as if it had called it.
         # Hosts look for cycles among calls with pending responses, so this wait also gets a
@@ -145,13 +115,11 @@ class EndWait:
         if step is not None and dependency is not None:
             dependency.begin()
             status_s = TIMEOUT_S if self._limit_s is None else max(self._limit_s, ANSWER_S)
-            is_open = await self._requests(waiter).is_under_way(dependency, status_s)
+            is_open = await self._run.is_under_way(dependency, status_s)
         refuse_nested_call(client.island)
         if step is not None and is_open:
-            actor = ActorName(self._name.group, self._name.key)
-            step._note_call(client.island_id, actor, as_call)
-        waiting = reply_of(client, self._name, dependency, self._is_new)
-        reply = submit_wait(client, self._name, waiting)
+            step._note_call(client.island_id, self._run.actor, as_call)
+        reply = submit_wait(client, name, reply_of(client, name, dependency, self._is_new))
         as_call.when_done(reply.cancel)
         reply.add_done_callback(lambda _: as_call.set_result(None))
         return reply
@@ -170,14 +138,15 @@ class EndWait:
             self._dependency.end()
         return value
 
-    async def _check_ended(self, waiter: Waiter) -> None:
+    async def _check_ended(self) -> None:
         """Raise `TimedOut` after a timeout, unless the run has ended and its reply is in flight.
 
         This lets even `result(0)` return the result of a finished run.
         """
+        run = self._run
         detail = ""
         with suppress(TimedOut):
-            status = await self._requests(waiter).status(ANSWER_S)
+            status = await run.status(ANSWER_S)
             if status.has_ended:
                 return
             detail = f". It is {status.state}"
@@ -186,9 +155,8 @@ class EndWait:
             elif status.waits_for:
                 detail += f": it waits for {status.waits_for}"
             elif status.state == QUEUED:
-                actor = ActorName(self._name.group, self._name.key)
-                detail += await describe_occupying_run(waiter, actor, self._limit_s or 0)
-        raise timed_out(f"{self._handle!r} has not ended within {self._limit_s:g} s{detail}")
+                detail += await describe_occupying_run(run.waiter, run.actor, self._limit_s or 0)
+        raise timed_out(f"{run.handle!r} has not ended within {self._limit_s:g} s{detail}")
 
 
 def next_output(
@@ -265,9 +233,7 @@ def submit_wait[T](client: Client, name: RunName, waiting: Coroutine[Any, Any, T
 
 
 async def describe_occupying_run(waiter: Waiter, actor: ActorName, timeout_s: float) -> str:
-    """Return sentences to append to the error of a wait with this timeout.
-
-    Names the run that occupies an actor, for the error raised when a wait times out behind it.
+    """Name the run that occupies an actor, for the error of a wait that timed out behind it.
 
     The result is empty if no run occupies the actor or the island does not respond promptly.
     """

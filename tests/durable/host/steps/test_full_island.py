@@ -10,7 +10,7 @@ from paxos_ray.client import steps
 from paxos_ray.client.flow_control import FlowControl
 from paxos_ray.client.response import Response
 from paxos_ray.client.waiting_writes import WaitingWrites
-from paxos_ray.durable.workflows.attempts.step_output import WaitingOutput
+from paxos_ray.durable.workflow_contexts.step import WaitingOutput
 from paxos_ray.machines.errors import island_full
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors
