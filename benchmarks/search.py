@@ -77,7 +77,7 @@ class _Filled:
             run, attributes = _generate_run(random, number, count)
             tables.runs.add((run.key, run.id), tuple(run))
             if attributes != NO_ATTRIBUTES:
-                runs.attributes.put((run.key, run.id), attributes)
+                tables.run_attributes.put((run.key, run.id), attributes)
                 runs.search.add(run, attributes)
             if number % _RUNS_PER_CHECKPOINT == 0 or number == count:
                 checkpoint, head = replica.checkpoint()

@@ -5,12 +5,11 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from paxos_ray.procession.consumer import Consumer
 from paxos_ray.procession.errors import Ended, ProcessionError, TimedOut
 from paxos_ray.procession.heft import Heft
 from paxos_ray.procession.node import EMPTY, END, Absent
 from paxos_ray.procession.queue import BITS, Procession
-from paxos_ray.procession.shifter import Shifter
+from paxos_ray.procession.shifter import Consumer, Shifter
 from paxos_ray.procession.waiting import wake
 from paxos_ray.procession.wakeup import Wakeup
 

@@ -266,7 +266,7 @@ def families(shop: Shop) -> None:
     host, epoch = store.fetch("epoch", SLOT)
     run = RunRow(SLOT, KEY, "id", "add", CANCELLED)
     store.change("commit_with_items", (host, [(SLOT, epoch, 2)], *[[]] * 7), [], [run.plain()])
-    assert shop.replica._objects.messages.stores[NAME].is_sweeping
+    assert shop.replica._objects.messages.stores[NAME].families.is_sweeping
 
 
 def run_values(shop: Shop) -> None:

@@ -210,8 +210,6 @@ class StepRequests:
     attempt"). Otherwise, its step joins the limit's queue. When capacity frees up, the first step
     receives an *offer*, which reserves that capacity and wakes its run. The run then starts another
     attempt.
-
-    Grants a group's permits to waiting steps in admission-queue order.
     """
 
     __slots__ = ("_permits", "_queue", "_requests", "_tables")

@@ -38,8 +38,8 @@ from paxos_ray.machines.operations import (
     sends_to_code,
     without_key,
 )
+from paxos_ray.machines.quota import Quota
 from paxos_ray.machines.replica.meter import StateMeter
-from paxos_ray.machines.replica.quota import Quota
 from paxos_ray.machines.replica.registry import DEPLOYED, ObjectRegistry
 from paxos_ray.machines.replica.scheduling import HookContexts
 from paxos_ray.machines.replica.sessions import Sessions
@@ -470,8 +470,7 @@ class Replica:
         with snapshot_level(self.level):
             objects = self._objects.snapshot()
             keys = {"keys": self._objects.keys.snapshot()} if self._objects.keys else {}
-            keys |= self._key_metadata()
-            messages = self._messages()
+            keys_and_messages = keys | self._key_metadata_and_messages()
             uploads = self._objects.messages.uploads.snapshot()
         erasure: dict[str, object] = {}
         if self.erased_at is not None and self.level >= Feature.SCRUB:
@@ -487,18 +486,24 @@ class Replica:
             "objects": objects,
             "level": self.level,
             "python": self.python,
-            **({} if self.clock is None else {"clock": self.clock}),
-            **({"clock source": self._clock_source} if self._clock_source else {}),
-            **({"held": True} if self.is_held else {}),
-            **({"quota": tuple(self.quota)} if self.quota.limit else {}),
+            **self._settings(),
             **erasure,
-            **keys,
-            **messages,
+            **keys_and_messages,
             **uploads,
         }
 
-    def _key_metadata(self) -> dict[str, Any]:
-        """Return the snapshot's other non-empty parts that relate to idempotency keys."""
+    def _settings(self) -> dict[str, Any]:
+        """Return the clock, hold and quota for a snapshot or digest, omitting the unset ones."""
+        settings = {
+            "clock": self.clock,
+            "clock source": self._clock_source,
+            "held": self.is_held,
+            "quota": self.quota.limit and tuple(self.quota),
+        }
+        return {name: value for name, value in settings.items() if value}
+
+    def _key_metadata_and_messages(self) -> dict[str, Any]:
+        """Return the other non-empty parts for idempotency keys, and any messages to objects."""
         keys = self._objects.keys
         parts: dict[str, Any] = {}
         if holdings := keys.holdings.frozen():
@@ -507,12 +512,9 @@ class Replica:
             parts["retired keys"] = keys.retired.frozen()
         if keys.is_island_stored:
             parts["stored"] = True
+        if self._objects.messages.waiting.was_used:
+            parts["messages"] = self._objects.messages.waiting.snapshot()
         return parts
-
-    def _messages(self) -> dict[str, Any]:
-        """Return the snapshot part for pending object messages, empty if there never were any."""
-        waiting = self._objects.messages.waiting
-        return {"messages": waiting.snapshot()} if waiting.was_used else {}
 
     def restore(self, snapshot: Any) -> None:
         """Load the state from `snapshot`, or raise `InvalidSnapshot` and change nothing."""
@@ -621,19 +623,11 @@ class Replica:
             rest["python"] = self.python
         if self.level >= Feature.TIMERS:
             rest["timers"] = self._objects.timers()
-        if self.clock is not None:
-            rest["clock"] = self.clock
-        if self._clock_source:
-            rest["clock source"] = self._clock_source
-        if self.is_held:
-            rest["held"] = True
-        if self.quota.limit:
-            rest["quota"] = tuple(self.quota)
+        rest |= self._settings()
         rest |= self._objects.messages.uploads.snapshot()
         if self._objects.keys:
             rest["keys"] = self._objects.keys.snapshot()[0]
-        rest.update(self._key_metadata())
-        rest.update(self._messages())
+        rest |= self._key_metadata_and_messages()
         kinds = self._objects.kinds()
         parts = {name: (kinds[name], self._objects.deterministic_part(name)) for name in names}
         return _digests({"": rest, **parts}, self.level)

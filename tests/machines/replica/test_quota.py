@@ -15,8 +15,8 @@ from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, encode_full, with_key
 from paxos_ray.machines.paging.weighing import weighing
+from paxos_ray.machines.quota import Quota
 from paxos_ray.machines.replica.meter import KEYS, MAX_LISTED, MESSAGES, StateMeter
-from paxos_ray.machines.replica.quota import Quota
 from paxos_ray.machines.values.digest import run_steps
 from tests.machines.replica.quotas import LIMIT, Notes, call, new_shop
 from tests.machines.shop import Shop, deployment

@@ -14,8 +14,8 @@ from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Any, Final
 
+from paxos_ray.machines.actors.methods.base import LOAD_BYTES
 from paxos_ray.machines.actors.methods.parent_links import ParentLinks
-from paxos_ray.machines.actors.methods.read_checks import ReadChecks
 from paxos_ray.machines.actors.schema.answers import (
     CommitResult,
 )
@@ -56,6 +56,9 @@ from paxos_ray.machines.actors.schema.rows import (
     StartRow,
     StateRow,
     TimerRow,
+    checksum_of,
+    checksum_of_id,
+    checksum_of_mail,
     named,
     parser_of,
     plain_row,
@@ -66,9 +69,11 @@ from paxos_ray.machines.actors.schema.run_rows import (
     CONTINUED,
     END_RUN,
     FOR_RUNS,
+    QUEUED,
     RUN_KEYS,
     RUNNING,
     RUNS,
+    SIGNAL_RUN,
     WAITING,
     RunKey,
     RunRow,
@@ -85,11 +90,12 @@ from paxos_ray.machines.values.argument_kinds import (
     list_of,
     rows_of,
 )
+from paxos_ray.machines.values.paged_snapshot import Fields
 
 _NONE: Final[list[Any]] = []  # shared default for the lists; never mutated
 
 
-class CommitMethods(ParentLinks, ReadChecks):
+class CommitMethods(ParentLinks):
     """`ActorStore` mixin for commits."""
 
     __slots__ = ()
@@ -211,6 +217,72 @@ class CommitMethods(ParentLinks, ReadChecks):
         result = CommitResult(list(accepted), ended, self.island.full(), list(overruled), sparse)
         return unchecked(result[: None if sparse else -1 if overruled else -2])
 
+    # -- reads ----------------------------------------------------------------------------------
+
+    def _refuse_misread(self, slots: list[SlotReads], accepted: dict[int, None]) -> None:
+        """Remove slots from `accepted` if their host's reads do not match this replica.
+
+        A mismatch means that either this replica or the one that served the read is corrupt (rule
+        "checked states").
+        """
+        self._tables.states.prefetch(
+            key for each in slots for key in each.loaded if type(key) is str
+        )
+        for each in slots:
+            for read, seen in each.loaded.items():
+                if each.slot in accepted and self._is_misread(each.slot, read, seen):
+                    del accepted[each.slot]
+                    self._hosts.slots[each.slot].epoch += 1  # forces the host to reload everything
+                    self.island.needs_audit = True
+
+    def _is_misread(self, slot: int, read: str | Fields, seen: int) -> bool:
+        """Return whether a read differs in a way that no later change explains.
+
+        `SlotReads` lists the kinds of reads.
+        """
+        match read:
+            case str(key):
+                return self._states.checksum(key) != seen
+            case "message", int(number):
+                if (mail := self._tables.mail.get((slot, number))) is None:
+                    return number > self._hosts.slots[slot].last_message
+                return checksum_of_mail(mail) != seen
+            case "signal", int(number):
+                mail = self._tables.mail.get((slot, number))
+                return mail is None or checksum_of(mail.payload) != seen
+            case "mail", int(after), int(last), int(signals):
+                waiting = self._tables.mail.items((slot, after + 1), (slot, last + 1))
+                are_signals = [each.method == SIGNAL_RUN for _, each in waiting]
+                # Only signals are removed without a commit: a retry takes them back.
+                return are_signals.count(False) != seen or sum(are_signals) > signals
+            case "open run", str(key):
+                return checksum_of_id(self._runs.active(key)) != seen
+            case "start", str(key), str(id):
+                if (run := self._tables.runs.get((key, id))) is not None:
+                    return run.state != QUEUED or bool(run.entries) > seen
+            case "no start", str(key), str(id):
+                if (run := self._tables.runs.get((key, id))) is not None:
+                    return run.state == QUEUED
+            case "no pin", str(key), str(id):
+                if (run := self._runs.get(key, id)) is not None:
+                    known = self._runs.versions.if_any(run)
+                    # An operator may have pinned the run to the version that the host saw.
+                    harmless = seen, self._hosts.slots[slot].version
+                    return known.is_pinned and known.version not in harmless
+            case "result", str(key):
+                if isinstance(found := self.island.stored_result(self.name, key), tuple):
+                    digest, _ = found  # a message may have taken the key since, with another digest
+                    return checksum_of(digest) == seen
+            case "items", str(key), int(collection), str(start), str(end):
+                return self._items.checksum((key, collection), start, end) != seen
+            case "replies", str(caller), int(after), int(last):
+                return self._callers.count(caller, slot, after, last) > seen
+            case "entries", str(key), str(id), int(start), int(most):
+                if (run := self._runs.get(key, id)) is not None:
+                    rows = self._runs.journals.page(run, False, start, LOAD_BYTES).rows[:most]
+                    return bool(rows) and checksum_of(b"".join(rows)) != seen
+        return False
+
     # -- packs ----------------------------------------------------------------------------------
 
     def _refuse_missing_packs(
@@ -249,7 +321,7 @@ class CommitMethods(ParentLinks, ReadChecks):
                 ended[row.caller] = None
         for attempt in commit.handled:
             self._hosts.slots[attempt.slot].starts.pop((NO_CALLER, attempt.number), None)
-            if self._runs.families:
+            if self.families:
                 self._note_attempt(attempt)
             noted = self._runs.before_attempt(context, attempt)
             self._mail.finish(context, noted)
@@ -263,7 +335,7 @@ class CommitMethods(ParentLinks, ReadChecks):
             if is_turn_key(result.key) and context.level >= Feature.TURN_KEYS:
                 self.island.turn_keys.store(*fields)
             else:
-                self.island.store_result(*fields)
+                self.island.keys.store(*fields)
                 self.island.retain_result(context, self.name, result.key)
         self.island.extra_calls += len(commit.handled) - 1  # the commit itself is not a turn
         return list(ended)
@@ -317,15 +389,15 @@ class CommitMethods(ParentLinks, ReadChecks):
         is_settled: dict[str, bool] = {}
         for name, key in row.spent:
             if name != STEP:
-                was_stored = self.island.drop_result(name, key)
+                was_stored = self.island.keys.drop(name, key)
                 holder = holder_in(key)
                 is_settled[holder] = was_stored and is_settled.get(holder, True)
         for name, tag in row.spent:
             if name == STEP and context.level >= Feature.JOURNALS_2:
                 holder = self._runs.holder(row.key, row.id) + tag
                 self.island.release(context, holder)
-                if not is_settled.get(holder):
-                    self.island.close(holder)
+                if not is_settled.get(holder):  # it must not retain what its calls store later
+                    self.island.keys.holdings.close(holder)
 
     def _retain_called_runs(
         self, context: Context, results: Sequence[ResultRow], rows: Sequence[RunRow]
@@ -373,9 +445,9 @@ class CommitMethods(ParentLinks, ReadChecks):
         if self._runs.active(continued.key) != continued.id:
             return
         name = continued.key, continued.id
-        self._runs.families.lift(name)
-        if self._runs.dependencies.facts_of(name).cancellation == CANCELLATION_RECEIVED:
-            self._runs.dependencies.note(context, name, cancellation=0)
+        self.families.lift(name)
+        if self.dependencies.facts_of(name).cancellation == CANCELLATION_RECEIVED:
+            self.dependencies.note(context, name, cancellation=0)
 
     # -- permits --------------------------------------------------------------------------------
 

@@ -152,17 +152,17 @@ class ErasureMethods(StoreBase):
 
         If a program or parent could reuse its ID, the ID stays reserved as an idempotency key.
         """
-        holders = self._runs.retained.present_holders(run.key, run.id)
+        holders = self.retained.present_holders(run.key, run.id)
         holder = next((each for each in holders if len(each) == RUN_HOLDER_LENGTH), "")
         if run.digest or holder:
             keep_ms = int(min(1000 * self._hosts.retention.keep_s(KEEP_RUNS), MAX_TTL_MS))
             key = key_of_erased_run(run.key, run.id)
-            self.island.store_erased(self.name, key, context.stamp + keep_ms, holder)
+            self.island.keys.store_erased(self.name, key, context.stamp + keep_ms, holder)
             self._runs.has_erased = True
         is_recent = run.state not in ENDED or wall_ms(context) - run.changed_ms < MAX_FENCED_AGE_MS
         if run.entries and is_recent and context.level >= Feature.ERASED_WORK:
             fence = fence_key(tag_of_run(run.key, run.id))
-            self.island.store_erased(self.name, fence, context.stamp + FENCE_MS, holder="")
+            self.island.keys.store_erased(self.name, fence, context.stamp + FENCE_MS, holder="")
             self._runs.has_erased = True
         if run.state not in ENDED:
             self._runs.end(context, run, ERASED_NOTE)

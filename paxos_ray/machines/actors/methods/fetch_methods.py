@@ -196,7 +196,7 @@ class FetchMethods(StoreBase):
         version = self._runs.versions.if_any(run)
         if version == RunVersion(slot.version):  # the host assumes its own version by default
             version = NO_VERSION
-        if tenant := self._runs.attributes.of(name).tenant:
+        if tenant := self._tables.attributes_of(name).tenant:
             answer += tuple(version), tenant
         elif version != NO_VERSION:
             answer += (tuple(version),)

@@ -203,7 +203,7 @@ class LimitMethods(StoreBase):
         if tenant is None:
             return begun
         latest = first(begun, _SEARCHED_WITHOUT_TENANT)
-        return (run for run in latest if not self._runs.attributes.of((run.key, run.id)).tenant)
+        return (run for run in latest if not self._tables.attributes_of((run.key, run.id)).tenant)
 
     def _blockage_of(self, tenant: str | None) -> Blockage | None:
         scope = MAX_RUNS if tenant is None else share_of(MAX_RUNS, tenant)
@@ -233,9 +233,11 @@ class LimitMethods(StoreBase):
         """
         left = _SEARCHED_DESCENDANTS
         ancestors = deque([self._runs.parent_id(parent)])
+        stores = sorted(self.island.stores.items())
         while ancestors:
             ancestor = ancestors.popleft()
-            for runs in self._runs_of_all_groups():
+            for _, store in stores:
+                runs: ActorRuns = store._runs  # noqa: SLF001 - same class
                 for name in first(runs.families.latest_children(ancestor), _SEARCHED_CHILDREN):
                     child = runs.get(*name)
                     if child is None or child.state in ENDED:
@@ -246,9 +248,6 @@ class LimitMethods(StoreBase):
                         left -= 1
                         ancestors.append(runs.parent_id(child))
         return None
-
-    def _runs_of_all_groups(self) -> list[ActorRuns]:
-        return [store._runs for _, store in sorted(self.island.stores.items())]  # noqa: SLF001
 
     def _use_of(self, limit: str) -> LimitUse:
         permits = self._permits

@@ -1,8 +1,9 @@
 """Applies operations in their forms before `Feature.NAMED_FIELDS`.
 
 In the old forms, each option is a separate operation or an envelope around another one. In the
-current forms, each task has one operation whose options are named fields. The only other code that
-names an old form is `sends_to_code`, because it is in a layer below the store.
+current forms, each task has one operation whose options are named fields. Other code names an old
+form only in `sends_to_code`, which is in a layer below the store, and in the two current envelopes
+that can enclose one: `keep_value` and `change_listed`.
 
 `OldForms` converts old forms to current operations. Its changes must be kept forever, because they
 appear in old logs and among the waiting messages in old states. Their names, parameters, levels,
@@ -12,12 +13,11 @@ results and errors are frozen, and they gain no options.
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.actors.methods.commit_methods import CommitMethods
-from paxos_ray.machines.actors.methods.fetch_methods import FetchMethods
 from paxos_ray.machines.actors.methods.host_methods import HostMethods
 from paxos_ray.machines.actors.methods.limit_methods import NARROW_LIMITS, LimitMethods, are_bounds
 from paxos_ray.machines.actors.methods.message_methods import MessageMethods
 from paxos_ray.machines.actors.methods.retry_methods import OF_LISTED_RUN, RetryMethods
-from paxos_ray.machines.actors.methods.run_methods import WITH_VALUE, RunMethods
+from paxos_ray.machines.actors.methods.run_methods import RunMethods
 from paxos_ray.machines.actors.methods.start_methods import StartMethods
 from paxos_ray.machines.actors.schema.answers import ClaimedSlot
 from paxos_ray.machines.actors.schema.attribute_rows import GIVEN_ATTRIBUTES, GivenAttributes
@@ -48,7 +48,7 @@ from paxos_ray.machines.actors.schema.rows import (
     parser_of,
     unchecked,
 )
-from paxos_ray.machines.actors.schema.run_rows import RUNS, RunRecord, RunRow
+from paxos_ray.machines.actors.schema.run_rows import RUNS, RunRow
 from paxos_ray.machines.actors.turns.hosts import SLOT
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import WrongRunState
@@ -58,7 +58,6 @@ from paxos_ray.machines.values.argument_kinds import (
     BYTES,
     FLAG,
     NATURAL,
-    PLAIN,
     TEXT,
     TUPLE,
     ArgumentKind,
@@ -73,9 +72,7 @@ STARTS: Final = "actors.start_run", "actors.start_child"
 
 _FOR_PARENT: Final = "actors.for_parent"
 _IN_PARENTS_PLACE: Final = "actors.in_parents_place"
-_WITH_ATTRIBUTES: Final = "actors.with_attributes"
 _MESSAGES: Final = "actors.post", "actors.deliver"
-_OLD_RETRIES: Final = "actors.retry_run_with", "actors.retry_for"
 
 # What each envelope may enclose. The descriptions are in replicated errors.
 _START: Final = ArgumentKind("a start", lambda value: value in STARTS)
@@ -84,15 +81,6 @@ _START_OR_MESSAGE: Final = ArgumentKind(
 )
 _START_OR_ENVELOPE: Final = ArgumentKind(
     "a start", lambda value: value in (*STARTS, _FOR_PARENT, _IN_PARENTS_PLACE)
-)
-_WITH_VALUE_OR_START: Final = ArgumentKind(
-    WITH_VALUE.description,
-    lambda value: (
-        WITH_VALUE.fits(value) or _START_OR_ENVELOPE.fits(value) or value == _WITH_ATTRIBUTES
-    ),
-)
-_OF_LISTED_RUN: Final = ArgumentKind(
-    OF_LISTED_RUN.description, lambda value: OF_LISTED_RUN.fits(value) or value in _OLD_RETRIES
 )
 
 
@@ -124,7 +112,6 @@ def _reads_in(slots: list[Fields]) -> list[Fields]:
 
 class OldForms(
     CommitMethods,
-    FetchMethods,
     HostMethods,
     LimitMethods,
     MessageMethods,
@@ -132,7 +119,7 @@ class OldForms(
     RunMethods,
     StartMethods,
 ):
-    """`ActorStore` mixin for the old forms, listed first so it can override the others.
+    """`ActorStore` mixin for the old forms.
 
     An *envelope* is a change whose last two arguments are the `method` and `arguments` of another
     change. It applies the inner change as a separate operation, then does the current operation's
@@ -220,28 +207,6 @@ class OldForms(
         finally:
             self._is_in_envelope = was_in_envelope
         return number
-
-    @since(Feature.RUN_VALUES)
-    @change(
-        key=TEXT,
-        id=TEXT,
-        digest=TEXT,
-        reference=PLAIN,
-        method=_WITH_VALUE_OR_START,
-        arguments=TUPLE,
-    )
-    def keep_value(
-        self,
-        context: Context,
-        key: str,
-        id: str,
-        digest: str,
-        reference: Any,
-        method: str,
-        arguments: Fields,
-    ) -> Any:
-        """Extend `keep_value` to also act as the envelope for a start's `large_value`."""
-        return super().keep_value(context, key, id, digest, reference, method, arguments)
 
     # -- commits and claims ---------------------------------------------------------------------
 
@@ -389,20 +354,8 @@ class OldForms(
         """Apply `delete_run` as a handler's message."""
         self.delete_run(context, key, id, is_committed=True)
 
-    @since(Feature.DEPENDENT_RUNS)
-    @change(key=TEXT, id=TEXT, stage=TUPLE, method=_OF_LISTED_RUN, arguments=TUPLE)
-    def change_listed(
-        self, context: Context, key: str, id: str, stage: Fields, method: str, arguments: Fields
-    ) -> list[Any] | str:
-        """Extend `change_listed` to also accept an enclosed old-form retry."""
-        return super().change_listed(context, key, id, stage, method, arguments)
-
-    def _obstacle_to(self, run: RunRecord, method: str, arguments: Fields) -> str:
-        present = "actors.retry_run" if method in _OLD_RETRIES else method
-        return super()._obstacle_to(run, present, arguments)
-
     @since(Feature.RUN_SEARCH)
-    @change(key=TEXT, id=TEXT, stage=TUPLE, method=_OF_LISTED_RUN, arguments=TUPLE)
+    @change(key=TEXT, id=TEXT, stage=TUPLE, method=OF_LISTED_RUN, arguments=TUPLE)
     def if_unchanged(
         self, context: Context, key: str, id: str, stage: Fields, method: str, arguments: Fields
     ) -> list[Any]:

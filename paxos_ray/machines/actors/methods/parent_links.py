@@ -44,7 +44,7 @@ class ParentLinks(StoreBase):
         return None if run is None else parser_of(RunRecord)(self._for_programs(run, b""))
 
     def _parent_of(self, child: RunKey) -> tuple[str, Plain[RunRecord]] | None:
-        link = self._runs.families.link_of(child)
+        link = self.families.link_of(child)
         store = None if link is None else self._stores.get(link.group)
         if link is None or store is None:
             return None
@@ -74,7 +74,7 @@ class ParentLinks(StoreBase):
         if self._runs.has_cancellation(run):
             return True
         store = self
-        families = self._runs.families
+        families = self.families
         is_cleanup = False
         for _ in range(MAX_ANCESTORS):
             if (link := families.link_of((run.key, run.id))) is None:
@@ -88,7 +88,7 @@ class ParentLinks(StoreBase):
                 break
             group, fields = above
             store = self._stores[group]
-            families = store._runs.families  # noqa: SLF001 - same class
+            families = store.families
             run = parser_of(RunRecord)(fields)
             order = families.order_of((run.key, run.id))
             if order is not None and not order.has_effect and (order.force or not is_cleanup):
@@ -96,9 +96,8 @@ class ParentLinks(StoreBase):
         return False
 
     def _link(self, context: Context, parent: Parent, child: RunKey, timer_id: int = 0) -> None:
-        families = self._runs.families
         store = self._stores.get(parent.group)
-        if store is None or families.link_of(child) is not None:
+        if store is None or self.families.link_of(child) is not None:
             return
         runs = store._runs  # noqa: SLF001 - same class
         run = runs.get(parent.key, parent.id)
@@ -106,22 +105,21 @@ class ParentLinks(StoreBase):
         if run is None or (store is self and child == (run.key, run.id)):
             return
         link = Link(*parent[:3], *runs.parent_id(run), parent.is_cleanup, timer_id)
-        families.add(child, link)
+        self.families.add(child, link)
         if RUN_HANDLE in run.payload and context.level >= Feature.DEPENDENT_RUNS:
-            self._runs.dependencies.pass_on_late_child(child)
+            self.dependencies.pass_on_late_child(child)
         self._inherit(context, store, (run.key, run.id), child)
         order = runs.families.order_of((run.key, run.id))
         if order is not None and order.concerns(link):
             self._cancel_child(context, child, order.force)
 
     def _inherit(self, context: Context, store: ParentLinks, parent: RunKey, child: RunKey) -> None:
-        inherited = store._runs.attributes.of(parent)._replace(tags=())
-        if inherited not in (NO_ATTRIBUTES, self._runs.attributes.of(child)):
+        inherited = store.tables.attributes_of(parent)._replace(tags=())
+        if inherited not in (NO_ATTRIBUTES, self._tables.attributes_of(child)):
             self._runs.set_attributes(context, child, inherited)
 
     def _cancel_child(self, context: Context, child: RunKey, force: bool) -> None:
-        families = self._runs.families
-        link = families.link_of(child)
+        link = self.families.link_of(child)
         key, id = child
         if link is not None and link.timer_id:
             self._mail.withdraw(key, link.timer_id)
@@ -130,14 +128,14 @@ class ParentLinks(StoreBase):
             self._cancel_tree(context, key, id, force, is_committed=True)
         else:  # its host drops the message, unless it has just started the run
             self._runs.send(context, key, id, _order_for(force))
-            families.order(child, force)
+            self.families.order(child, force)
 
     def _cancel_tree(
         self, context: Context, key: str, id: str, force: bool, is_committed: bool
     ) -> bool:
         is_open = self._notify_run(context, key, id, _order_for(force), b"", is_committed)
         if (run := self._runs.get(key, id)) is not None:
-            self._runs.families.order((key, id), force)
+            self.families.order((key, id), force)
             if run.state in ENDED or run.state == PAUSED:
                 self._runs.pass_on_order(run)
         return is_open

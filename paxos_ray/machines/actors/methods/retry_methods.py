@@ -8,7 +8,6 @@ from contextlib import suppress
 from typing import Any, Final
 
 from paxos_ray.machines.actors.methods.base import StoreBase
-from paxos_ray.machines.actors.runs.dependencies import Dependencies
 from paxos_ray.machines.actors.schema.dependency_rows import OBSTACLES, RETAINED, RunDependencies
 from paxos_ray.machines.actors.schema.family_rows import PARENT, Parent
 from paxos_ray.machines.actors.schema.rows import Plain, parser_of, plain_row
@@ -31,7 +30,8 @@ from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.values.argument_kinds import BYTES, FLAG, TEXT, TUPLE, ArgumentKind, maybe
 from paxos_ray.machines.values.paged_snapshot import Fields
 
-_CHANGES: Final = "actors.retry_run", "actors.delete_run", "actors.notify_run", "actors.cancel_tree"
+_RETRIES: Final = "actors.retry_run", "actors.retry_run_with", "actors.retry_for"  # see `old_forms`
+_CHANGES: Final = *_RETRIES, "actors.delete_run", "actors.notify_run", "actors.cancel_tree"
 OF_LISTED_RUN: Final = ArgumentKind(
     "a cancellation, a retry or a deletion", lambda value: value in _CHANGES
 )
@@ -45,11 +45,6 @@ class RetryMethods(StoreBase):
     """
 
     __slots__ = ()
-
-    @property
-    def dependencies(self) -> Dependencies:
-        """The dependencies of the group's runs, for the other stores."""
-        return self._runs.dependencies
 
     # -- retries ------------------------------------------------------------------------------
 
@@ -95,7 +90,7 @@ class RetryMethods(StoreBase):
         if run.state != FAILED:
             return False
         if context.level < Feature.DEPENDENT_RUNS:
-            return not self._runs.families.retries_of((run.key, run.id)).is_cancelled
+            return not self.families.retries_of((run.key, run.id)).is_cancelled
         return not self.dependencies.retry_obstacle(run)
 
     @_for_dependencies
@@ -232,7 +227,7 @@ class RetryMethods(StoreBase):
         return [plain_row(RunDependencies() if run is None else describe(run)) for run in found]
 
     def _obstacle_to(self, run: RunRecord, method: str, arguments: Fields) -> str:
-        if method == "actors.retry_run":
+        if method in _RETRIES:
             return self.dependencies.retry_obstacle(run)
         if method == "actors.delete_run":
             return self.dependencies.deletion_obstacle(run)

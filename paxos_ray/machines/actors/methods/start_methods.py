@@ -107,7 +107,7 @@ class StartMethods(ParentLinks):
         - `digest`: The call's digest, if the caller chose the ID.
         - `holder`: The run or step that retains the run.
         - `parent`: The plain `Parent` of a new run.
-        - `in_parents_place`: Make the run a guest of `parent` (see `shared_places`).
+        - `in_parents_place`: Make the run a guest of `parent` (see `runs.blocked`).
         - `attributes`: The plain `GivenAttributes` of a new run.
         - `large_value`: The arguments' digest and reference, if the payload is only a placeholder.
         - `joins`: Use the method's open run if there is one. The result is then a pair of the
@@ -255,5 +255,5 @@ class StartMethods(ParentLinks):
             self._runs.share_place(context, guest, owner)
 
     def _give_attributes(self, context: Context, name: RunKey, given: GivenAttributes) -> None:
-        attributes = given.over(self._runs.attributes.of(name))
+        attributes = given.over(self._tables.attributes_of(name))
         self._runs.set_attributes(context, name, RunAttributes._make(attributes))

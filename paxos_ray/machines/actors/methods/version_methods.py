@@ -26,39 +26,8 @@ from paxos_ray.machines.values.argument_kinds import POSITIVE, TEXT, list_of
 _for_pinned_runs = since(Feature.PINNED_RUNS)
 
 
-class SourceMethods(StoreBase):
-    """`ActorStore` mixin for source files."""
-
-    __slots__ = ()
-
-    @since(Feature.SOURCE)
-    @query(digests=list_of(TEXT))
-    def missing_pieces(self, digests: list[str]) -> list[str]:
-        """Return the digests whose pieces are missing from the store."""
-        return [digest for digest in digests if digest not in self._tables.source_uses]
-
-    @since(Feature.SOURCE)
-    @query(digests=list_of(TEXT))
-    def pieces(self, digests: list[str]) -> list[Plain[Piece]]:
-        """Return the `Piece` for each digest in order, stopping at `LOAD_BYTES`."""
-        pieces, _, _ = take(map(self._piece, digests), _size_of, LOAD_BYTES)
-        return plain(pieces)
-
-    def _piece(self, digest: str) -> Piece:
-        piece = self._tables.source_pieces.get(digest)
-        if piece is None:
-            raise UnknownObject(
-                f"the actors {self.name!r} no longer have the files of this version"
-            )
-        return piece
-
-
-def _size_of(piece: Piece) -> int:
-    return len(piece.children) + len(piece.data)
-
-
 class VersionMethods(StoreBase):
-    """`ActorStore` mixin for run versions."""
+    """`ActorStore` mixin for run versions and source files."""
 
     __slots__ = ()
 
@@ -130,3 +99,28 @@ class VersionMethods(StoreBase):
             if modules := current.get("unshared_models", {}).get(current.get("fingerprint")):
                 summary["unshared_models"] = list(modules)
         return summary
+
+    @since(Feature.SOURCE)
+    @query(digests=list_of(TEXT))
+    def missing_pieces(self, digests: list[str]) -> list[str]:
+        """Return the digests whose pieces are missing from the store."""
+        return [digest for digest in digests if digest not in self._tables.source_uses]
+
+    @since(Feature.SOURCE)
+    @query(digests=list_of(TEXT))
+    def pieces(self, digests: list[str]) -> list[Plain[Piece]]:
+        """Return the `Piece` for each digest in order, stopping at `LOAD_BYTES`."""
+        pieces, _, _ = take(map(self._piece, digests), _size_of, LOAD_BYTES)
+        return plain(pieces)
+
+    def _piece(self, digest: str) -> Piece:
+        piece = self._tables.source_pieces.get(digest)
+        if piece is None:
+            raise UnknownObject(
+                f"the actors {self.name!r} no longer have the files of this version"
+            )
+        return piece
+
+
+def _size_of(piece: Piece) -> int:
+    return len(piece.children) + len(piece.data)

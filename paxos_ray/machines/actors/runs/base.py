@@ -9,13 +9,11 @@ from paxos_ray.machines.actors.admission import AdmissionQueue, RunLimit, StepRe
 from paxos_ray.machines.actors.permits import ActorPermits
 from paxos_ray.machines.actors.runs.dependencies import Dependencies
 from paxos_ray.machines.actors.runs.expiry import RetainedRuns, RunExpiry
-from paxos_ray.machines.actors.runs.failures import Failures
 from paxos_ray.machines.actors.runs.families import Families
 from paxos_ray.machines.actors.runs.island_services import IslandServices
 from paxos_ray.machines.actors.runs.journals import Journals
 from paxos_ray.machines.actors.runs.open_requests import OpenRequests
-from paxos_ray.machines.actors.runs.search import Attributes, RunSearch
-from paxos_ray.machines.actors.runs.shared_places import SharedPlaces
+from paxos_ray.machines.actors.runs.search import RunSearch
 from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.runs.timer_runs import TimerRuns
 from paxos_ray.machines.actors.runs.versions import RunVersions
@@ -61,11 +59,9 @@ class RunsBase:
         self._mail = mail
         self._expiry = RunExpiry(tables, hosts)
         self._of_timers = TimerRuns(tables)
-        self._places = SharedPlaces(tables)
         self._last = 0  # the number of the latest run
         self.has_erased = False
         """Whether any erased run's ID was reserved, so that starts must check for one."""
-        self.attributes = Attributes(tables)
         self.families = Families(tables)
         self.journals = Journals(tables, items)
         self.admission = AdmissionQueue(tables, permits)
@@ -74,8 +70,7 @@ class RunsBase:
         self.search = RunSearch(tables)
         self.steps = ActorSteps(tables, permits)
         self.versions = RunVersions(tables, hosts)
-        self.failures = Failures(hosts, self.versions)
-        self.dependencies = Dependencies(tables, hosts, mail, self.families, self.failures)
+        self.dependencies = Dependencies(tables, hosts, mail, self.families, self.versions)
         self._permits = permits
         self._limit = RunLimit(tables, permits, self.admission)
 
@@ -168,18 +163,21 @@ class RunsBase:
 
     def snapshot(self) -> dict[str, Any]:
         """Return the run state for the store's head."""
-        head = {"last run": self._last, **self.families.snapshot(), **self._expiry.snapshot()}
-        head |= self.versions.snapshot() | self.failures.snapshot()
-        if self.has_erased:  # snapshots of earlier feature levels must not have this key
-            head["erased runs"] = True
-        return head
+        head = {"last run": self._last, "last place": self.families.last_place}
+        later = {  # snapshots of earlier feature levels must not have these keys
+            **self._expiry.snapshot(),
+            "version at upgrade": self.versions.at_upgrade,
+            "failures": self.dependencies.failure_count,
+            "erased runs": self.has_erased,
+        }
+        return head | {key: value for key, value in later.items() if value}
 
     def load(self, head: Any) -> None:
         """See `Standard.load`."""
         self._last = natural(head.get("last run", 0))
         self.has_erased = "erased runs" in head
         self.admission.rebuild()
-        self.families.load(head)
+        self.families.last_place = natural(head.get("last place", 0))
         self._expiry.load(head)
-        self.versions.load(head)
-        self.failures.load(head)
+        self.versions.at_upgrade = natural(head.get("version at upgrade", 0))
+        self.dependencies.failure_count = natural(head.get("failures", 0))

@@ -1,4 +1,10 @@
-"""Decides which runs wait for `max_runs`, and wakes waiters as capacity frees up."""
+"""Decides which runs wait for `max_runs`, and wakes waiters as capacity frees up.
+
+A run that shares its parent's place under `max_runs` is a *guest*, and its *owner* is its nearest
+ancestor in the same group. The limit does not block a guest while its owner has started and not
+ended. A run remains a guest until it completes, is cancelled or is deleted, so the two runs can be
+retried in either order.
+"""
 
 from collections import deque
 from collections.abc import Sequence
@@ -20,6 +26,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRecord,
 )
 from paxos_ray.machines.context import Context
+from paxos_ray.machines.standard.table import span
 
 _WOKEN_PER_ENTRY: Final = 200
 
@@ -38,15 +45,16 @@ class BlockedRuns(RunTransitions):
                 waiting += self._actors_of_guests(run)
 
     def share_place(self, context: Context, guest: RunRecord, owner: RunRecord) -> None:
-        """See `shared_places`."""
+        """Make a run a guest."""
         if guest.state not in FINAL:
-            self._places.add((guest.key, guest.id), PlaceOwner(owner.key, owner.id, owner.number))
+            place = PlaceOwner(owner.key, owner.id, owner.number)
+            self._tables.shared_places.put((guest.key, guest.id), place)
             if owner.state in BEGUN and guest.state != FAILED:
                 self.admit(context, [guest.key])
 
     def shares_place(self, guest: RunKey) -> bool:
         """Return whether a run is the guest of an owner that currently holds a place."""
-        owner = self._places.owner_of(guest)
+        owner = self._tables.shared_places.get(guest)
         return owner is not None and self._has_place(owner)
 
     def wake_waiting(self, context: Context) -> None:
@@ -71,7 +79,7 @@ class BlockedRuns(RunTransitions):
 
     def _has_guest(self, key: str) -> bool:
         """Return whether one of an actor's runs can currently use an owner's place."""
-        for guest, owner in self._places.owners_for(key):
+        for guest, owner in self._tables.shared_places.items(*span(key)):
             if self._has_place(owner) and not self._has_failed(guest):
                 return True
         return False
@@ -81,8 +89,8 @@ class BlockedRuns(RunTransitions):
         return found is not None and found.number == owner.number and found.state in BEGUN
 
     def _actors_of_guests(self, owner: RunRecord) -> list[str]:
-        guests = self._places.guests_of(owner.number)
-        return [key for key, id in guests if not self._has_failed((key, id))]
+        guests = self._tables.guests_by_owner.items(*span(owner.number))
+        return [key for _, (key, id) in guests if not self._has_failed((key, id))]
 
     def _has_failed(self, name: tuple[str, str]) -> bool:
         return self._runs[name].state == FAILED

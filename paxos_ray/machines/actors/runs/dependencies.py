@@ -21,9 +21,9 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.actors.runs.expiry import RetainedRuns
-from paxos_ray.machines.actors.runs.failures import Failures
 from paxos_ray.machines.actors.runs.families import Families
 from paxos_ray.machines.actors.runs.island_services import IslandServices
+from paxos_ray.machines.actors.runs.versions import RunVersions
 from paxos_ray.machines.actors.schema.dependency_rows import (
     CLEANING_UP,
     ERROR_DELIVERED,
@@ -37,6 +37,7 @@ from paxos_ray.machines.actors.schema.dependency_rows import (
     RunDependencies,
     RunFacts,
 )
+from paxos_ray.machines.actors.schema.failure_messages import PINNED_MARK, handler_in
 from paxos_ray.machines.actors.schema.family_rows import MAX_ANCESTORS, Link, Parent
 from paxos_ray.machines.actors.schema.holders import holder_of_run
 from paxos_ray.machines.actors.schema.keys import slot_of
@@ -67,6 +68,18 @@ _FIRST_FAILED_NUMBER: Final = 1 << 48
 """Higher than any run's number, which is what earlier feature levels stored as `failed_number`."""
 
 
+class Handler(NamedTuple):
+    """The `method` that handles a failure, and the `mark` for its message ID.
+
+    `version` is a pinned run's version if the method is a workflow in that code, and 0 otherwise.
+    """
+
+    method: str
+    is_workflow: bool
+    mark: str = ""
+    version: int = 0
+
+
 class _Ancestor(NamedTuple):
     """An ancestor `run`, its `group`'s dependencies, and the `link` that points to it."""
 
@@ -86,15 +99,17 @@ class Dependencies:
         hosts: ActorHosts,
         mail: ActorMail,
         families: Families,
-        failures: Failures,
+        versions: RunVersions,
     ) -> None:
         self._tables = tables
         self._facts = tables.run_facts
         self._hosts = hosts
         self._mail = mail
         self.families = families
-        self._failures = failures
+        self._versions = versions
         self.retained = RetainedRuns(tables)
+        self.failure_count = 0
+        """The total number of run failures. Retries and deletions do not decrease it."""
 
     # -- facts --------------------------------------------------------------------------------
 
@@ -112,10 +127,11 @@ class Dependencies:
             self._facts.put(name, changed)
 
     def note_failure(self, context: Context, run: RunRecord) -> None:
-        """Record a failure that has just been counted."""
+        """Count and record a failure (since `Feature.FAILURE_HANDLERS`)."""
+        self.failure_count += 1
         number = run.number
         if context.level >= Feature.FAILURE_ORDER:
-            number = _FIRST_FAILED_NUMBER + self._failures.count
+            number = _FIRST_FAILED_NUMBER + self.failure_count
         self.note(context, (run.key, run.id), failed_number=number)
 
     def note_retry(self, context: Context, run: RunRecord, may_move: bool) -> None:
@@ -276,6 +292,25 @@ class Dependencies:
             return RETAINED
         return HANDLER_PENDING if self.awaits_handler(run) else ""
 
+    def handler_of(self, run: RunRecord) -> Handler | None:
+        """Return the handler from a pinned run's code, falling back to its host's code.
+
+        During a deployment, the actor's host may not have the current code's methods.
+        """
+        hosts = self._hosts
+        hosted: Any = hosts.deployment_of(hosts.version_for(run.key)) or hosts.deployment
+        workflows = hosted.get("workflows", ())
+        version = self._versions.of(run)
+        if version.is_pinned:
+            own: Any = hosts.deployment_of(version.version)
+            if method := handler_in(own, run.method):
+                if method in own["workflows"] or method in workflows:
+                    pinned = version.version if method in own["workflows"] else 0
+                    return Handler(method, method in workflows, version=pinned)
+                return Handler(method, is_workflow=False, mark=f"{PINNED_MARK}{version.version}")
+        method = handler_in(hosted, run.method)
+        return Handler(method, method in workflows) if method else None
+
     def awaits_handler(self, run: RunRecord) -> bool:
         """Return whether a run has failed and its handler has not finished."""
         if run.state != FAILED:
@@ -299,7 +334,7 @@ class Dependencies:
         queued = None if mail is None else runs.get((failed.key, mail.id))
         has_mail = mail is not None and (queued is None or queued.created_ms <= failed.changed_ms)
         active = self._tables.active_runs.get(failed.key)
-        handler = self._failures.handler_of(failed) if has_mail or active else None
+        handler = self.handler_of(failed) if has_mail or active else None
         if handler is None:
             return False
         return has_mail or (active is not None and runs[active].method == handler.method)

@@ -21,12 +21,12 @@ All of this is part of the stored state since `Feature.FAMILIES`, and the last r
 
 from collections.abc import Iterator
 from sys import maxsize
-from typing import Any, Final
+from typing import Final
 
 from paxos_ray.machines.actors.schema.family_rows import Link, Order, ParentId, Retries, Sweep
 from paxos_ray.machines.actors.schema.run_rows import RunKey
 from paxos_ray.machines.actors.tables import Tables
-from paxos_ray.machines.standard.base import first, natural
+from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.table import span
 
 SWEPT_PER_ENTRY: Final = 100
@@ -44,7 +44,7 @@ class Families:
         self._given_up = tables.given_up
         self._sweeps = tables.sweeps
         self._retries = tables.retries  # only non-default values are stored
-        self._last_place = 0
+        self.last_place = 0
 
     def __bool__(self) -> bool:
         return bool(self._children_per_parent or self._orders)
@@ -71,8 +71,8 @@ class Families:
 
     def add(self, child: RunKey, link: Link) -> None:
         """Store a child's link, assigning it the next place."""
-        self._last_place += 1
-        self._links.put(child, link._replace(place=self._last_place))
+        self.last_place += 1
+        self._links.put(child, link._replace(place=self.last_place))
 
     def rename(self, delayed: RunKey, child: RunKey) -> None:
         """Move a delayed message's link to the ID it received when it came due."""
@@ -93,7 +93,7 @@ class Families:
         The mark lasts as long as any of the children, even if the run is deleted.
         """
         if self.count_children(parent):
-            self._given_up.put(parent, (self._last_place,))
+            self._given_up.put(parent, (self.last_place,))
 
     def is_given_up(self, child: RunKey) -> bool:
         """Return whether `give_up` applies to a run. Cleanup children are exempt."""
@@ -164,7 +164,7 @@ class Families:
         """Start cancelling a run's current children. Returns whether this store has any."""
         if not self.count_children(parent):
             return False
-        self._sweeps.put((*parent, force), Sweep(done=0, last=self._last_place))
+        self._sweeps.put((*parent, force), Sweep(done=0, last=self.last_place))
         return True
 
     def will_sweep(self, link: Link, force: bool) -> bool:
@@ -191,13 +191,3 @@ class Families:
             pairs = zip(children, links, strict=True)
             swept += [(child, force) for child, link in pairs if order.concerns(link)]
         return swept
-
-    # -- snapshots ----------------------------------------------------------------------------
-
-    def snapshot(self) -> dict[str, Any]:
-        """Return the family state for the store's head."""
-        return {"last place": self._last_place}
-
-    def load(self, head: Any) -> None:
-        """See `Standard.load`."""
-        self._last_place = natural(head.get("last place", 0))

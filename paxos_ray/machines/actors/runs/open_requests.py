@@ -112,7 +112,7 @@ class OpenRequests:
         if is_hashed(key):  # an erasure must find a key that was too long to start with its actor
             results.append((alias_of(self._run.key, key), b"", b""))
         for name, digest, result in results:
-            island.store_result(self._group, name, until, digest, result)
+            island.keys.store(self._group, name, until, digest, result)
             if is_of_step:
                 island.retain_result(context, self._group, name)
         if values := stored_keys(reply):

@@ -14,9 +14,9 @@ should resume.
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
-from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES, RunAttributes
+from paxos_ray.machines.actors.schema.attribute_rows import RunAttributes
 from paxos_ray.machines.actors.schema.run_rows import (
     BLOCKED,
     ENDED,
@@ -34,6 +34,7 @@ from paxos_ray.machines.actors.schema.search_rows import (
     Times,
 )
 from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.standard.table import Index, Table
 
 MAX_PROBES: Final = 1_000
 
@@ -44,50 +45,12 @@ _Condition = Callable[[int], int]
 """Returns the highest run number, up to the given one, that can match; below 1 if none."""
 
 
-class Attributes:
-    """The tenants, priorities and tags of a group's runs. Part of `ActorRuns`.
-
-    Only runs with attributes have a row. A child that a message will start already has its row,
-    like its link, while the message is waiting (see `families`).
-
-    Change them through `ActorRuns.set_attributes`, which also updates the search indexes and the
-    admission queue.
-    """
-
-    def __init__(self, tables: Tables) -> None:
-        self._rows = tables.run_attributes
-
-    def of(self, run: RunKey) -> RunAttributes:
-        """Return a run's attributes, or the defaults."""
-        return self._rows.get(run) or NO_ATTRIBUTES
-
-    def put(self, run: RunKey, attributes: RunAttributes) -> None:
-        """Replace the attributes of a run."""
-        if attributes == NO_ATTRIBUTES:
-            self._rows.pop(run)
-        else:
-            self._rows.put(run, attributes)
-
-    def rename(self, delayed: RunKey, child: RunKey) -> None:
-        """Move a delayed message's attributes to the ID it received when it came due."""
-        if (attributes := self._rows.pop(delayed)) is not None:
-            self._rows.put(child, attributes)
-
-    def remove(self, run: RunKey) -> None:
-        """Remove the attributes of a deleted run, or of a message that started no run."""
-        self._rows.pop(run)
-
-
-class _Ordered(Protocol):
-    def items(self, start: Any, end: Any, reverse: bool) -> Iterator[tuple[Any, Any]]: ...
-
-
 class _Cursor:
     """A descending cursor over `rows` keyed by `prefix` plus an integer position."""
 
     __slots__ = ("_following", "_position", "_prefix", "_rows", "value")
 
-    def __init__(self, rows: _Ordered, *prefix: str) -> None:
+    def __init__(self, rows: Index[Any, Any] | Table[Any, Any], *prefix: str) -> None:
         self._rows = rows
         self._prefix = prefix
         self._following: Iterator[tuple[Any, Any]] = iter(())

@@ -66,10 +66,13 @@ class RunTransitions(RunsBase):
     def set_attributes(self, context: Context, name: RunKey, attributes: RunAttributes) -> None:
         """Set a run's attributes, in the entry that creates it or before it exists."""
         if (indexed := self._runs.get(name)) is not None:
-            self.search.remove(indexed, self.attributes.of(name))
+            self.search.remove(indexed, self._tables.attributes_of(name))
             self.search.add(indexed, attributes)
         with self._limit.changing_attributes(name):
-            self.attributes.put(name, attributes)
+            if attributes == NO_ATTRIBUTES:
+                self._tables.run_attributes.pop(name)
+            else:
+                self._tables.run_attributes.put(name, attributes)
 
     def send(self, context: Context, key: str, id: str, method: str, payload: bytes = b"") -> int:
         """Add a message for a run and return its number."""
@@ -99,9 +102,8 @@ class RunTransitions(RunsBase):
         self.families.remove((run.key, run.id))
         self.island.values.drop(context, self.holder(run.key, run.id))
         self._runs.pop((run.key, run.id))
-        if self._tables.run_attributes:
-            self.search.remove(run, self.attributes.of((run.key, run.id)))
-        self.attributes.remove((run.key, run.id))
+        if (attributes := self._tables.run_attributes.pop((run.key, run.id))) is not None:
+            self.search.remove(run, attributes)
         self._expiry.remove(run)
         self._set_unread(run, 0)
         self.journals.delete(run)
@@ -157,7 +159,7 @@ class RunTransitions(RunsBase):
     def _close(self, context: Context, run: RunRecord) -> None:
         """Clean up after a run that can no longer continue or be retried."""
         self._of_timers.remove(run)
-        self._places.remove((run.key, run.id))
+        self._tables.shared_places.pop((run.key, run.id))
         if self._tables.open_requests.content_bytes or self._tables.reply_values.content_bytes:
             self.open_requests(run).clear()
         self.steps.end_run(run.key, run.id, wall_ms(context), keeps_checkpoints=False)
@@ -184,15 +186,17 @@ class RunTransitions(RunsBase):
         """Make a failed child wait for its parent's next retry, ignoring earlier ones."""
         link = self.families.link_of((failed.key, failed.id))
         if link is not None and (store := self.island.stores.get(link.group)) is not None:
-            made = store.count_retries((link.key, link.id))
+            made = store.families.retries_of((link.key, link.id)).made
             self.families.plan_retry((failed.key, failed.id), due=made + 1)
 
     def _report_failure(self, context: Context, failed: RunRecord) -> None:
-        """Count a failure and notify its handler, regardless of limits and the quota."""
-        self.failures.count += 1
+        """Count a failure and notify its handler, regardless of limits and the quota.
+
+        This is part of the log entry that fails the run, so there is exactly one such message.
+        """
         name = failed.key, failed.id
         self.dependencies.note_failure(context, failed)
-        if (handler := self.failures.handler_of(failed)) is None:
+        if (handler := self.dependencies.handler_of(failed)) is None:
             return
         payload = arguments_for(self.group, failed)
         call = Delivery(NO_TIMER, handler.method, len(payload), payload)
@@ -216,7 +220,7 @@ class RunTransitions(RunsBase):
             self._of_timers.add_handler(handler, failed)
             if version:
                 self.versions.pin_handler(handler, version)
-        inherited = self.attributes.of((failed.key, failed.id))._replace(tags=())
+        inherited = self._tables.attributes_of((failed.key, failed.id))._replace(tags=())
         if inherited != NO_ATTRIBUTES:
             self.set_attributes(context, (failed.key, id), inherited)
 
@@ -243,7 +247,7 @@ def _publish_end(context: Context, run: RunRecord) -> None:
 class UnusedMessages(RunTransitions):
     """`ActorRuns` mixin for messages that no method receives.
 
-    Handles undeliverable messages: dropped starts, late signals and cancellations.
+    These are dropped starts, and late signals and cancellations.
     """
 
     def before_attempt(self, context: Context, attempt: AttemptRow) -> AttemptRow:

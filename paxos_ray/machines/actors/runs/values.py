@@ -86,12 +86,12 @@ class RunValues:
 
     def is_lent(self, digest: str) -> bool:
         """Return whether a pack can be adopted."""
-        references = self._references(_for_packs())
+        references = self._references(_silent_context())
         return references is not None and references.contains(key_of_value(LENT, digest))
 
     def adopt_pack(self, digest: str) -> None:
         """Replace the loan of a pack with a lasting key."""
-        context = _for_packs()
+        context = _silent_context()
         references = self._references(context)
         assert references is not None
         references.put(context, PACKS + digest, references.get(key_of_value(LENT, digest)))
@@ -99,7 +99,7 @@ class RunValues:
 
     def free_pack(self, digest: str) -> None:
         """Drop the key of an adopted pack."""
-        context = _for_packs()
+        context = _silent_context()
         if (references := self._references(context)) is not None:
             references.delete(context, PACKS + digest)
             self.freed_packs.append(digest)
@@ -183,11 +183,6 @@ def _drop_shared(context: Context, references: Map[Any], holder: str, kept: Cont
         if digest not in kept:
             references.delete(_without_events(context), key)
             references.delete(_without_events(context), shared_prefix(digest) + run)
-
-
-def _for_packs() -> Context:
-    """Return a context that discards events. A pack's key has no time and no session."""
-    return Context(NOTHING, 0, level=Feature.PACKED_ITEMS)
 
 
 def _without_events(context: Context) -> Context:
@@ -290,4 +285,4 @@ def _id_and_size(reference: object) -> tuple[str, int] | None:
 
 def _silent_context() -> Context:
     """Return a context that discards events. Keys that never expire need no time or position."""
-    return Context(NOTHING, 0)
+    return Context(NOTHING, 0, level=Feature.LARGE_CALLS)

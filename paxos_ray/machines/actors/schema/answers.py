@@ -328,10 +328,6 @@ _Contents = TypedDict(
 )
 
 
-class _Hold(TypedDict, total=False):
-    held: bool  # whether the island is held; since 0.8
-
-
 class Blockage(NamedTuple):
     """Parent runs that fill `max_runs` while their descendants wait for it.
 
@@ -365,9 +361,10 @@ class VersionsSummary(TypedDict, total=False):
     unshared_models: list[str]  # if a run is paused, the modules that pinned code cannot import
 
 
-class Summary(HostsSummary, BacklogCounts, LimitsSummary, VersionsSummary, _Contents, _Hold):
+class Summary(HostsSummary, BacklogCounts, LimitsSummary, VersionsSummary, _Contents):
     """A summary of an actor group. `ActorsStatus` documents the fields."""
 
+    held: NotRequired[bool]  # whether the island is held; since 0.8
     alarms: NotRequired[list[str]]  # since 0.8
     dismissed: NotRequired[list[str]]  # since 0.8
     size: NotRequired[int]  # see `ActorStore.size_bytes`; since 0.9

@@ -135,7 +135,7 @@ class SlotCommit(NamedTuple):
 class SlotReads(NamedTuple):
     """The rows that a slot's host has read since its last commit.
 
-    Each replica compares them with its own before accepting the next commit (see `read_checks`).
+    Each replica compares them with its own before accepting the next commit (see `commit_methods`).
     `loaded` has these keys and values:
 
     - An actor key: the `checksum_of` its state.

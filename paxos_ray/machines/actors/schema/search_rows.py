@@ -77,13 +77,6 @@ class Found(NamedTuple):
     before: int
 
 
-class IndexedRun(NamedTuple):
-    """The run that an index row points to."""
-
-    key: str
-    id: str
-
-
 class Times(NamedTuple):
     """The number of `runs` in a block, all created between `first_ms` and `last_ms`.
 

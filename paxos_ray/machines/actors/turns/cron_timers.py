@@ -52,8 +52,6 @@ class TimerHistories:
     the times before it were not missed, and the timer continues from there.
 
     A timer from an earlier feature level gets its row when it next fires.
-
-    The histories of one group's timers: a part of `ActorMail`.
     """
 
     def __init__(self, tables: Tables) -> None:

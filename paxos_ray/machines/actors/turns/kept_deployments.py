@@ -69,8 +69,6 @@ class Sources:
 class KeptDeployments:
     """Replaced deployments that runs still need. Part of `ActorHosts`.
 
-    The replaced deployments that runs still need.
-
     Also counts the runs that need each version, whether or not it was replaced.
     """
 

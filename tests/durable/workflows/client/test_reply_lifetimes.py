@@ -51,7 +51,7 @@ def printers(island):
 
 def key_bytes(island):
     with island._server._lock:
-        return island._server._replica._objects.messages._keys.size_bytes
+        return island._server._replica._objects.keys.size_bytes
 
 
 def test_a_step_can_use_a_stored_reply_after_continue_as_new(printers):
