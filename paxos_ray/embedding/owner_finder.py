@@ -27,37 +27,39 @@ class OwnerFinder:
     """Connects to the owner of an island's `directory`."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
+        self.directory = directory
+        self._tried_key = b""
 
     def find(self) -> tuple[Owner, Address | None]:
         """Read the owner's record. Raises `StorageError` if retrying cannot help."""
         try:
-            return current_owner(self._directory)
+            return current_owner(self.directory)
         except PermissionError as error:
             why = f"it cannot be read: {error.strerror}. Run this as the same user as the worker"
-            raise StorageError(self._directory, why) from None
+            raise StorageError(self.directory, why) from None
         except NotADirectoryError:
-            raise StorageError(self._directory, "it is not a folder") from None
+            raise StorageError(self.directory, "it is not a folder") from None
         except OSError:  # for example, too many open files
             return Owner(), None
 
     async def open_line(self, address: Address | None) -> Line | None:
         """Try both sockets of the owner. Returns None if neither responds."""
+        self._tried_key = b"" if address is None else address.key
         line = None
         if address is not None:
             with suppress(OSError):
                 line = await open_line(address, RESPONSE_TIMEOUT_S)
                 if line is None and volume_socket.is_supported():
-                    with volume_socket.short_path(self._directory) as path:
+                    with volume_socket.short_path(self.directory) as path:
                         line = await open_line(address._replace(path=path), RESPONSE_TIMEOUT_S)
         return line
 
-    async def wait_to_retry(self, address: Address | None) -> None:
+    async def wait_to_retry(self) -> None:
         """Pause after a failed connection attempt.
 
         Requests a volume socket during the pause, since the owner may be in another container.
         """
-        with volume_socket.requesting(self._directory, b"" if address is None else address.key):
+        with volume_socket.requesting(self.directory, self._tried_key):
             await asyncio.sleep(RETRY_DELAY_S)
 
 

@@ -68,8 +68,7 @@ class GreetedLine(PacedLine):
 
     Anyone who can reach the port gets this far, so nothing here unpickles or keeps more than a few
     kilobytes. Health probes share the port, and are recognized by their first bytes.
-
-    Serves `methods` to a caller that passes the `admission`, and responds to probes.
+    A caller that passes the `admission` is served `methods`.
     """
 
     def __init__(self, methods: Mapping[str, LineMethod], admission: Admission) -> None:

@@ -5,7 +5,7 @@ finishes its watches just as for a client of the folder.
 """
 
 import pickle
-from contextlib import ExitStack
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any, override
@@ -20,7 +20,6 @@ from paxos_ray.embedding.command_calls import (
     Request,
 )
 from paxos_ray.embedding.owner_finder import OwnerFinder, introduce
-from paxos_ray.embedding.owner_socket import Address
 from paxos_ray.gateway.upstream import Channel, Upstream
 from paxos_ray.lines.line import Done as LineDone
 from paxos_ray.lines.line import Line
@@ -30,9 +29,9 @@ from paxos_ray.remote_clients.attached_proxy import (
     follow_silence,
     unresponsive_message,
 )
-from paxos_ray.remote_clients.folder_proxy import no_worker_message, older_worker_message
+from paxos_ray.remote_clients.folder_proxy import try_worker
 from paxos_ray.remote_clients.island_proxy import on_response
-from paxos_ray.storage.owner import PROTOCOL
+from paxos_ray.storage.owner import Owner
 from paxos_ray.wire import calls
 from paxos_ray.wire.calls import Receiver, Routes
 from paxos_ray.wire.errors import NotAdmitted, StorageError, WrongSecret
@@ -83,10 +82,8 @@ class FolderUpstream(Upstream):
 
     def __init__(self, name: str, directory: Path, credentials: Credentials) -> None:
         super().__init__(name)
-        self._directory = directory
         self._credentials = credentials
         self._finder = OwnerFinder(directory)
-        self._address: Address | None = None
 
     @override
     async def run(self) -> None:
@@ -97,11 +94,10 @@ class FolderUpstream(Upstream):
                 if not isinstance(error, ProcessLost) and not self.is_checked.is_set():
                     raise
                 self._report(str(error))
-                await self._finder.wait_to_retry(self._address)
+                await self._finder.wait_to_retry()
             else:
                 self._report(None)
-                with ExitStack() as stack:
-                    stack.callback(channel.close)
+                with closing(channel):
                     report = partial(self._note_silence, channel.welcome.worker_pid)
                     await follow_silence(channel.line, report, probes_idle=True)
                 self.silent_s = 0.0
@@ -119,17 +115,17 @@ class FolderUpstream(Upstream):
 
     async def _connect(self) -> _WorkerChannel:
         owner, address = self._finder.find()
-        self._address = None if owner.is_visitor else address  # a command runs no actors
-        if (line := await self._finder.open_line(self._address)) is None:
-            raise ProcessLost(no_worker_message(self.name, self._directory, owner))
-        with ExitStack() as on_failure:
-            on_failure.callback(line.close)
-            if ATTACH_FORWARDED not in line.methods or owner.protocol != PROTOCOL:
-                raise ProcessLost(older_worker_message(self.name, owner, "a gateway"))
-            response, has_secret = await self._introduce(line)
-            if response is None:
-                raise ProcessLost(no_worker_message(self.name, self._directory, owner))
-            on_failure.pop_all()
+        outcome = await try_worker(
+            self._finder, self.name, owner, address, "a gateway", self._greet
+        )
+        if isinstance(outcome, str):
+            raise ProcessLost(outcome)
+        return outcome
+
+    async def _greet(self, owner: Owner, line: Line) -> _WorkerChannel | None:
+        response, has_secret = await self._introduce(line)
+        if response is None:
+            return None
         fields, python = response
         worker = ClientWelcome._make(fields)
         welcome = GatewayWelcome(

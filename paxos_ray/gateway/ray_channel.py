@@ -51,8 +51,7 @@ class RelayCalls:
 
     A client on a node chooses its relay itself (see `client.retries`). A gateway does that for all
     its clients. After a failover, it fails the calls in flight, and their clients resend them.
-
-    The calls in flight to a link's relay. `on_end` is told why the island is gone.
+    `on_end` is told why the island is gone.
     """
 
     def __init__(self, link: Link, on_end: Callable[[Exception], None]) -> None:

@@ -42,10 +42,7 @@ _ACCEPT_RETRY_DELAY_S = 0.1
 
 
 class Gateway:
-    """Accepts a gateway's connections, and drains them when it stops.
-
-    Serves an island on a listening socket. Use it from the clients' event loop.
-    """
+    """Serves an island on a listening socket. Use it from the clients' event loop."""
 
     def __init__(
         self,

@@ -261,10 +261,9 @@ def _no_quorum(outage: Outage) -> NoQuorum:
 async def follow_silence(line: Line, report: Callable[[float], None], probes_idle: bool) -> None:
     """Periodically report for how many seconds the worker has been silent, until `line` closes.
 
-    Notices that an embedded island's worker is frozen although its socket is still open.
-
-    The line is never closed for this. That would end the sessions of a folder's client, and a
-    worker that is merely busy would have to accept every connection and call again.
+    A frozen worker's socket stays open, but the line is never closed for that. Doing so would end
+    the sessions of a folder's client, and a worker that is merely busy would have to accept every
+    connection and call again.
 
     Other calls may be slow, so only silence after a probe counts. Checks are counted instead of
     timed, so that a pause of this process counts only once.

@@ -1,13 +1,13 @@
 """A client's connection to an embedded island's worker."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import override
 
 from paxos_ray.client.client import Client
-from paxos_ray.embedding.command_calls import ATTACH, GROUP_STAGE, ClientWelcome
+from paxos_ray.embedding.command_calls import ATTACH, ATTACH_FORWARDED, ClientWelcome
 from paxos_ray.embedding.owner_finder import RESPONSE_TIMEOUT_S, OwnerFinder, introduce
 from paxos_ray.embedding.owner_socket import Address
 from paxos_ray.lines.line import Line
@@ -28,10 +28,8 @@ class FolderProxy(AttachedProxy):
     """Connects to each worker that owns the island's directory."""
 
     def __init__(self, target: Target, unpickle: Callable[..., Client]) -> None:
-        self.directory = Path(target.location)
-        self._finder = OwnerFinder(self.directory)
+        self._finder = OwnerFinder(Path(target.location))
         self._tried_token = ""  # identifies the owner that was tried last
-        self._tried_address: Address | None = None
         super().__init__(target, unpickle)
 
     @override
@@ -59,44 +57,52 @@ class FolderProxy(AttachedProxy):
     @override
     async def _try_to_connect(self) -> Line | str:
         owner, address = self._finder.find()
-        self._tried_address = None if owner.is_visitor else address  # a command runs no actors
-        outcome = await self._try_worker(owner)
+        outcome = await try_worker(
+            self._finder, self.name, owner, address, "this client", self._greet
+        )
         self._tried_token = owner.token
         return outcome
 
-    @override
-    async def _wait_to_retry(self) -> None:
-        await self._finder.wait_to_retry(self._tried_address)
-
-    async def _try_worker(self, owner: Owner) -> Line | str:
-        if (line := await self._finder.open_line(self._tried_address)) is None:
-            return no_worker_message(self.name, self.directory, owner)
-        with ExitStack() as on_failure:
-            on_failure.callback(line.close)
-            if GROUP_STAGE not in line.methods or owner.protocol != PROTOCOL:
-                return older_worker_message(self.name, owner, "this client")
-            if (fields := await introduce(line, ATTACH, self.credentials)) is None:
-                return no_worker_message(self.name, self.directory, owner)
-            self._accept(owner, ClientWelcome._make(fields), f"in {self.directory.parent}")
-            on_failure.pop_all()
+    async def _greet(self, owner: Owner, line: Line) -> Line | None:
+        if (fields := await introduce(line, ATTACH, self.credentials)) is None:
+            return None
+        self._accept(owner, ClientWelcome._make(fields), f"in {self._finder.directory.parent}")
         spawn(follow_silence(line, self._note_silence, probes_idle=False))
         return line
 
-
-def older_worker_message(name: str, owner: Owner, caller: str) -> str:
-    """Explain that an island's worker is too old for the `caller`."""
-    return (
-        f"{owner} runs island {name!r} with paxos_ray {owner.release}, which cannot serve "
-        f"{caller}: restart it with {__version__}"
-    )
+    @override
+    async def _wait_to_retry(self) -> None:
+        await self._finder.wait_to_retry()
 
 
-def no_worker_message(name: str, directory: Path, owner: Owner) -> str:
-    """Explain that no worker is running the island in `directory`."""
-    unused = "" if owner.pid else f" ({_describe_folder(directory)})"
+async def try_worker[T](
+    finder: OwnerFinder,
+    name: str,
+    owner: Owner,
+    address: Address | None,
+    caller: str,
+    greet: Callable[[Owner, Line], Awaitable[T | None]],
+) -> T | str:
+    """Open a line to an island's owner, and return the result of `greet`, or else a reason.
+
+    `greet` returns None if the worker has stopped. The line stays open only if it succeeds.
+    """
+    line = await finder.open_line(None if owner.is_visitor else address)  # it runs no actors
+    if line is not None:
+        with ExitStack() as on_failure:
+            on_failure.callback(line.close)
+            if ATTACH_FORWARDED not in line.methods or owner.protocol != PROTOCOL:
+                return (
+                    f"{owner} runs island {name!r} with paxos_ray {owner.release}, which cannot "
+                    f"serve {caller}: restart it with {__version__}"
+                )
+            if (result := await greet(owner, line)) is not None:
+                on_failure.pop_all()
+                return result
+    unused = "" if owner.pid else f" ({_describe_folder(finder.directory)})"
     return (
         f"no worker is running island {name!r}{unused}: start the program that calls "
-        f"paxos_ray.embed({name!r}, storage={str(directory.parent)!r})"
+        f"paxos_ray.embed({name!r}, storage={str(finder.directory.parent)!r})"
     )
 
 

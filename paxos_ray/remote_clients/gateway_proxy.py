@@ -103,10 +103,7 @@ class _Citizen(NamedTuple):
 
 
 class GatewayLink(ClientLink):
-    """Lets a client call the citizens behind a gateway, of which there may be several.
-
-    The link to an island behind a gateway, which chooses the relay itself.
-    """
+    """The link to a gateway, which chooses the relay itself and may have several citizens."""
 
     @override
     def roster(self) -> ReplicaRoster | None:

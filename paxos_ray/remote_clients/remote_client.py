@@ -141,9 +141,7 @@ class RemoteClient(Client):
 
 
 class GatewayClient(RemoteClient):
-    """The client of a connection to a gateway.
-
-    Keeps a gateway's client's large writes and replies from delaying its renewals and keepalives.
+    """A gateway's client, whose large writes and replies do not delay renewals and keepalives.
 
     A session's writes are applied in the order of their numbers, so nothing can pass a numbered
     write that is still being uploaded. A large write is therefore *staged* in the gateway first,

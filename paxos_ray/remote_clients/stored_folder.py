@@ -45,9 +45,7 @@ _CLOSE_TIMEOUT_S = 2.0
 
 
 class CommandProxy(IslandProxy):
-    """Connects a command to the embedded island in a directory, whoever owns it.
-
-    Forwards calls to the process that owns the island in `directory`.
+    """Connects a command to the embedded island in `directory`, whoever owns it.
 
     If there is no owner, this process opens the island as a `Visitor`. Calls wait while ownership
     changes. Raises `StorageError`, `NotAdmitted`, `UnknownIsland`, `UpgradeNeeded` or `TimedOut`.
@@ -104,7 +102,7 @@ class CommandProxy(IslandProxy):
                     "suspended or still starting"
                 )
             self._expire_queued()
-            await self._finder.wait_to_retry(address)
+            await self._finder.wait_to_retry()
         raise self._error
 
     def _visit(self) -> bool:

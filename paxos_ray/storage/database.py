@@ -108,6 +108,20 @@ def rows_of(db: apsw.Connection, query: str, values: tuple[Any, ...] = ()) -> li
     return db.execute(query, values).fetchall()
 
 
+def format_of(db: apsw.Connection, path: Path, application: int, kind: str, latest: int) -> int:
+    """Return a file's format version.
+
+    Raises `StorageError` unless it has this `application` ID and a format up to `latest`.
+    """
+    version: int = value_of(db, "PRAGMA user_version")
+    if value_of(db, "PRAGMA application_id") != application:
+        raise StorageError(path, f"this is not a citizen's {kind}")
+    if version > latest:
+        reason = f"it has format {version}, and this release reads formats up to {latest}"
+        raise StorageError(path, f"{reason}: install the release that wrote it, or a later one")
+    return version
+
+
 def used_bytes_in(db: apsw.Connection) -> int:
     """Return the database's size, excluding free pages."""
     pragmas = "pragma_page_count, pragma_freelist_count, pragma_page_size"
@@ -144,11 +158,9 @@ def _open_without_hooks(name: str, vfs: str) -> apsw.Connection:
 def vacuum(db: apsw.Connection, path: Path, max_bytes: int) -> str | None:
     """Rebuild the file unless it contains more than `max_bytes` of live data.
 
-    Rebuilds an SQLite file that an earlier release wrote without `secure_delete`.
-
-    Such a file keeps deleted rows both in its free pages and in the unused parts of its other
-    pages. Only a `VACUUM` reaches both. It is a single transaction, so a crash leaves the file
-    intact.
+    A file that an earlier release wrote without `secure_delete` keeps deleted rows both in its free
+    pages and in the unused parts of its other pages. Only a `VACUUM` reaches both. It is a single
+    transaction, so a crash leaves the file intact.
 
     The old pages remain until the write-ahead log is truncated. If the file was not rebuilt, return
     the reason.

@@ -115,6 +115,10 @@ class Disk:
         """
         self.checkpoint_bytes = 0
         """The total number of checkpoint bytes written."""
+        self.log_weight = 0
+        """The weight of the log since the last checkpoint."""
+        self.due_weight = 0
+        """The weight of changes that justifies rewriting the last checkpoint's pieces."""
         self.writes = 0
         """The number of log writes."""
         self.syncs = MeanTime()
@@ -133,8 +137,6 @@ class Disk:
         self._file_lock = threading.Lock()
         self._wake = threading.Event()
         self._is_resting = False  # whether a change must wake the background thread
-        self._log_weight = 0  # weight of the log since the last checkpoint
-        self._due_weight = 0  # the log weight that justifies another checkpoint
         self._paused_until = 0.0
         self._expected_bytes = 0  # the space that the next checkpoint is expected to take
         self._has_space = True  # whether that much space is available
@@ -154,8 +156,8 @@ class Disk:
         """
         self.journal.resume(legislator)
         self.top, self.checkpoint = legislator.log.top, reflected
-        self._due_weight = self._expected_bytes = size
-        self._log_weight = log_weight
+        self.due_weight = self._expected_bytes = size
+        self.log_weight = log_weight
         self.kept_log.set_limit(size)
         self.kept_log.resume(tuple(legislator.log))
         self.full = not self._can_write(0)  # otherwise the first turn would let writes resume
@@ -204,7 +206,7 @@ class Disk:
                 began = time.monotonic()
                 self._guarded(self.file.write, changes, size=size)
                 self.syncs.add(began, 1 + size // PIECE_BYTES)
-                self._log_weight += committed
+                self.log_weight += committed
                 self.writes += 1
                 self.written_at = time.monotonic()
                 self.top, self._flushed = changes[-1].top, changes[-1].number
@@ -357,35 +359,25 @@ class Disk:
     @property
     def is_due(self) -> bool:
         """Whether it is time for a new checkpoint."""
-        if self._log_weight <= max(MIN_LOG_BYTES, self._due_weight) or not self._has_space:
+        if self.log_weight <= max(MIN_LOG_BYTES, self.due_weight) or not self._has_space:
             return False
-        return self._log_weight > MAX_LOG_BYTES or time.monotonic() >= self._paused_until
+        return self.log_weight > MAX_LOG_BYTES or time.monotonic() >= self._paused_until
 
     @property
     def is_ready(self) -> bool:
         """Whether there is space for a checkpoint and the last one's pause has elapsed."""
         return self._has_space and time.monotonic() >= self._paused_until
 
-    @property
-    def log_weight(self) -> int:
-        """The weight of the log since the last checkpoint."""
-        return self._log_weight
-
-    @property
-    def due_weight(self) -> int:
-        """The weight of changes that justifies rewriting the last checkpoint's pieces."""
-        return self._due_weight
-
     def log_outweighs(self, state_bytes: int) -> bool:
         """Return whether the log since the last checkpoint clearly exceeds `state_bytes`."""
-        return self._log_weight > _LOG_OVERHEAD * state_bytes
+        return self.log_weight > _LOG_OVERHEAD * state_bytes
 
     def begin(self) -> CheckpointWriter:
         """Return a file object for a new checkpoint, which takes effect on `adopt`."""
         with self._file_lock:
             draft = CheckpointWriter(self, self._guarded(self.file.begin_checkpoint))
             self._drafts.add(draft)
-            draft.since = self._log_weight
+            draft.since = self.log_weight
             return draft
 
     def add(self, draft: CheckpointWriter, number: int, content: bytes) -> None:
@@ -396,7 +388,7 @@ class Disk:
         if not self._can_write(len(content)):
             self._expected_bytes, self._has_space = 2 * (draft.size + len(content)), False
             self.give_up(draft)
-            raise NoRoom(self.file.path, "the state cannot be stored, because the disk is full")
+            raise no_room_for_state(self.file.path)
         with self._file_lock:
             self._guarded(self.file.add_piece, draft.checkpoint, number, content)
             self.checkpoint_bytes += len(content)
@@ -437,8 +429,8 @@ class Disk:
             adopted = self._guarded(self.file.adopt, written.checkpoint, reflected, minimum)
             if adopted:
                 self.checkpoint = reflected
-                self._log_weight = max(0, self._log_weight - written.since)
-                self._due_weight = max(
+                self.log_weight = max(0, self.log_weight - written.since)
+                self.due_weight = max(
                     written.state_size or written.size, written.size // MAX_AMPLIFICATION
                 )
                 self._expected_bytes = written.size

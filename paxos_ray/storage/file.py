@@ -22,7 +22,7 @@ from paxos_ray.core.message_checks import is_ballot, is_position
 from paxos_ray.core.messages import Register
 from paxos_ray.core.position import NO_BALLOT, Ballot, Position
 from paxos_ray.storage.applied import describe_lost_end
-from paxos_ray.storage.database import close, connect, rows_of, vacuum, value_of
+from paxos_ray.storage.database import close, connect, format_of, rows_of, vacuum, value_of
 from paxos_ray.storage.journal import DiskChange
 from paxos_ray.storage.large_values import delete_values
 from paxos_ray.storage.locations import make_directory
@@ -245,20 +245,12 @@ class CitizenFile:
         sync_to_disk(self.path.parent)  # make the directory entry durable too
 
     def _check(self) -> int:
-        application = value_of(self._db, "PRAGMA application_id")
-        version = value_of(self._db, "PRAGMA user_version")
-        if application != _APPLICATION_ID:
-            raise StorageError(self.path, "this is not a citizen's file")
-        if version > FORMAT:
-            reason = f"it has format {version}, and this release reads formats up to {FORMAT}"
-            raise StorageError(
-                self.path, f"{reason}: install the release that wrote it, or a later one"
-            )
+        version = format_of(self._db, self.path, _APPLICATION_ID, "file", FORMAT)
         if version >= WITH_PAGE_SUMS and not verifies_sums(self._db):
             raise StorageError(self.path, WRONG_HEADER)
         if not has_tables_of(self._db, version):
             raise StorageError(self.path, "the definitions of its tables are damaged")
-        return int(version)
+        return version
 
     def _convert(self) -> None:
         """Migrate the file to the current tables. Merely reading a file never does this."""
@@ -347,12 +339,13 @@ class CitizenFile:
 
     def replace_options(self, settings: Settings, target: TargetSize) -> None:
         """Store the settings and the target unconditionally."""
-        self._store_owner(self.owner()._replace(about=seal((settings, target), version=VERSION)))
+        about = seal((settings, target), version=VERSION)
+        self._store_row("citizen", self.owner()._replace(about=about))
 
-    def _store_owner(self, owner: FileOwner) -> None:
+    def _store_row(self, table: str, fields: Sequence[Any]) -> None:
         with as_storage_error(self.path):
             self._db.execute("BEGIN")
-            self._replace_row("citizen", owner)
+            self._replace_row(table, fields)
             self._db.execute("COMMIT")
             self._wal.check()
 
@@ -403,10 +396,7 @@ class CitizenFile:
             if self._format < WITH_CHECKSUMS:
                 self._convert()
             row = Checkpoint(checkpoint, *reflected, self._count_pieces(checkpoint))
-            self._db.execute("BEGIN")
-            self._replace_row("checkpoint", row)
-            self._db.execute("COMMIT")
-            self._wal.check()
+            self._store_row("checkpoint", row)
             return True
 
     def release_entries(self, minimum: Position) -> None:
@@ -490,7 +480,7 @@ class CitizenFile:
     def start_again(self) -> FileOwner:
         """Increment the citizen's start count and return the owner."""
         owner = self.owner()
-        self._store_owner(owner._replace(starts=owner.starts + 1))
+        self._store_row("citizen", owner._replace(starts=owner.starts + 1))
         return self.owner()
 
     def read(self, since: int = 0) -> StoredLog:

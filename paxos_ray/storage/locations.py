@@ -225,17 +225,17 @@ def names_in(url: str) -> list[str]:
             return sorted(name for name in names if not name.startswith("."))
         from paxos_ray.storage.remote.files import list_names
 
-        return _on_server(url, list_names)
+        return _on_server(url, list_names, False)
 
 
 def folder_names_in(url: str) -> list[str]:
     """Return `names_in(url)` without those that are known to be files. Raises `StorageError`."""
     if "://" not in url:
         return [name for name in names_in(url) if not os.path.isfile(os.path.join(url, name))]
-    from paxos_ray.storage.remote.files import list_folder_names
+    from paxos_ray.storage.remote.files import list_names
 
     with _as_storage_error(url):
-        return _on_server(url, list_folder_names)
+        return _on_server(url, list_names, True)
 
 
 def reject_folder(url: str) -> None:

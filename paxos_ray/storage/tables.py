@@ -134,8 +134,6 @@ class LogEdits:
     Most writes append one entry and commit the previous one. Each entry's row also records how far
     the log is committed, so such a write takes one statement and changes one page.
 
-    Tracks the log and votes in one file.
-
     `vote` contains the place of the last committed entry, and `accepted` contains the entries after
     it.
     """

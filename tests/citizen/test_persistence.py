@@ -115,7 +115,7 @@ def test_a_checkpoint_waits_until_the_log_has_obsolete_states(
         return due._is_checkpointing
 
     def weigh_and_apply(entry: Entry) -> Any:
-        due.disk._log_weight += heft(entry.body) + ENTRY_HEFT
+        due.disk.log_weight += heft(entry.body) + ENTRY_HEFT
         return apply(entry)
 
     monkeypatch.setattr(due, "_try_checkpoint", lambda: None)
@@ -161,7 +161,7 @@ def test_a_citizen_starts_without_its_whole_log_in_memory(
     after = report_of(started[0], with_digest=True)
     assert (after.sessions, after.digest) == (300, before.digest)
     assert after.log_weight > limits.log_bytes + limits.queue_bytes
-    assert started[0].citizen.persistence.disk._log_weight == disk._log_weight
+    assert started[0].citizen.persistence.disk.log_weight == disk.log_weight
 
 
 @pytest.mark.usefixtures("cluster")

@@ -299,7 +299,7 @@ def test_a_checkpoint_is_due_by_the_time_of_its_replay(
     assert founder.save()
     changes = founder.persistence._changed_rows
     changes.limit_bytes = 1 << 30
-    founder.persistence.disk._due_weight = 30_000
+    founder.persistence.disk.due_weight = 30_000
     monkeypatch.setattr(pending_checkpoint, "MAX_REPLAY_S", 0.0)
     founder.add_keys(1)
     assert not changes.are_due(founder.replica), "the head outweighs these changes"

@@ -5,17 +5,9 @@ encrypted. Earlier releases ignore the encryption settings, but they mistake the
 island's directory and therefore refuse to write to the archive.
 """
 
-import uuid
-
 from paxos_ray.storage.archives.layout import ENCRYPTION_MARKER, files, folders
-from paxos_ray.storage.backups.encryption import Encryption
 from paxos_ray.storage.locations import names_in, write_bytes
 from paxos_ray.wire.errors import StorageError
-
-
-def new_span(encryption: Encryption | None) -> str:
-    """Generate a span ID, ending with the ID of the keys that all its files use."""
-    return uuid.uuid4().hex[:8] + ("" if encryption is None else f"_{encryption.id}")
 
 
 def key_id_of(span: str) -> str | None:

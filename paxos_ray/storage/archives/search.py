@@ -1,9 +1,8 @@
 """Find the state and log entries needed for a point-in-time restore.
 
-Recognizes files that a server wrote after a copy of its folder was started elsewhere.
-
-Both servers then continue the same span with different entries. The later launch owns the archive.
-These checks use only names and descriptions, so they need no private key.
+If a server keeps running after a copy of its folder is started elsewhere, both continue the same
+span with different entries. The later launch owns the archive. `shared_states` uses only names to
+exclude the other server's states, so it needs no private key.
 """
 
 from collections import deque

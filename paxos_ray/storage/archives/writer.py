@@ -14,12 +14,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.values.plain_pickle import dumps
-from paxos_ray.storage.archives.encrypted import (
-    check_encryption,
-    key_id_of,
-    mark_encrypted,
-    new_span,
-)
+from paxos_ray.storage.archives.encrypted import check_encryption, key_id_of, mark_encrypted
 from paxos_ray.storage.archives.layout import (
     BEGIN,
     LOG,
@@ -219,8 +214,9 @@ class ArchiveWriter:
         return max(filter(None, ends), default=None)
 
     def new_span(self) -> str:
-        """Generate the ID for a new span."""
-        return new_span(self._options.encryption)
+        """Generate a span ID, ending with the ID of the keys that all its files use."""
+        encryption = self._options.encryption
+        return uuid.uuid4().hex[:8] + ("" if encryption is None else f"_{encryption.id}")
 
     def _end(self, span: str, span_files: list[ArchiveFile]) -> ArchiveEnd | None:
         """Return where a span ends, or None if it cannot be continued.

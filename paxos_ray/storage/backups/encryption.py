@@ -1,10 +1,7 @@
 """Encrypts backups and archives with age. Writers hold only public keys.
 
-Error messages never quote an invalid key, because it may be a mistyped private one.
-
-Finds age keys in a key file or an argument, and explains why the others cannot be used.
-
-An explanation never quotes the text, because it may be a mistyped private key.
+Also finds age keys in a key file or an argument, and explains why the others cannot be used. Error
+messages never quote an invalid key, because it may be a mistyped private one.
 """
 
 import codecs

@@ -61,7 +61,7 @@ _RELEASED = b"released"  # the last heartbeat, in a store that forbids deletes
 
 
 class FolderLock:
-    """A lock on the directory that holds a backup's large values, at a path or URL.
+    """A single-use lock on the directory that holds a backup's large values, at a path or URL.
 
     Stores have no common locking primitive, so each contender creates `<id>.lock` and then lists
     the directory. If two contend, at least one sees the other and backs off. The holder keeps
@@ -69,9 +69,7 @@ class FolderLock:
     killed backup needs no manual cleanup and clocks do not need to agree. Heartbeats never recreate
     the lock file, so a holder that was merely suspended can tell that it lost the lock.
 
-    A single-use lock on `folder`, which must end with a slash.
-
-    Methods can raise `StorageError`.
+    `folder` must end with a slash. Methods can raise `StorageError`.
     """
 
     def __init__(self, folder: str) -> None:
@@ -272,11 +270,9 @@ def locked_draft(draft: Path) -> Iterator[None]:
 def delete_abandoned_drafts(url: str, has_generated_name: bool) -> None:
     """Delete local drafts left by killed backups with the same target as `url`.
 
-    Delete drafts left by killed backups, which may hold data that was since erased.
-
-    A backup locks a file next to its draft before writing, so a non-empty draft is abandoned if
-    that lock is free. Earlier releases and some filesystems do not provide the lock. In those
-    cases, the draft's age is used instead.
+    They may hold data that was since erased. A backup locks a file next to its draft before
+    writing, so a non-empty draft is abandoned if that lock is free. Earlier releases and some
+    filesystems do not provide the lock. In those cases, the draft's age is used instead.
     """
     drafts: list[Path] = []
     with suppress(OSError):  # the backup itself reports an unusable directory

@@ -43,8 +43,11 @@ def is_object_store(request: Request) -> bool:
     return bool(request.protocols & _OBJECT_STORES)
 
 
-def list_names(request: Request) -> list[str]:
-    """List a directory. The result is empty if the path is missing or is a file."""
+def list_names(request: Request, skips_files: bool) -> list[str]:
+    """List a directory. The result is empty if the path is missing or is a file.
+
+    `skips_files` applies only to object stores, as other servers may report a directory as a file.
+    """
     request.filesystem.invalidate_cache()  # other processes write there too
     try:
         # Only these servers fail when listing a file. Over HTTP, even a directory index has the
@@ -52,25 +55,13 @@ def list_names(request: Request) -> list[str]:
         if request.protocols & _RENAMING_SERVERS:
             if request.call("info", request.path)["type"] == "file":
                 return []
-        paths = request.call("ls", request.path, detail=False)
+        if skips_files and is_object_store(request):
+            listed = request.call("ls", request.path, detail=True)
+            paths = [info["name"] for info in listed if info["type"] != "file"]
+        else:
+            paths = request.call("ls", request.path, detail=False)
     except FileNotFoundError:
         return []
-    return _names_of(request, paths)
-
-
-def list_folder_names(request: Request) -> list[str]:
-    """List a directory, without its files if it is in an object store."""
-    if not is_object_store(request):  # other servers may report a directory as a file
-        return list_names(request)
-    request.filesystem.invalidate_cache()
-    try:
-        listed = request.call("ls", request.path, detail=True)
-    except FileNotFoundError:
-        return []
-    return _names_of(request, [info["name"] for info in listed if info["type"] != "file"])
-
-
-def _names_of(request: Request, paths: Sequence[object]) -> list[str]:
     others = {str(path).strip("/") for path in paths} - {request.path.strip("/")}
     return sorted(set(map(posixpath.basename, others)))
 
