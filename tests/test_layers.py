@@ -21,6 +21,8 @@ RANKS = {layer: rank for rank, layer in enumerate(LAYERS)}
 # modules. They may also ask `system` about the machine.
 PUBLIC = {"paxos_ray", "paxos_ray.chaos", "paxos_ray.simulation", "paxos_ray.system"}
 PUBLIC |= {"paxos_ray.system.resources", "paxos_ray.http"}
+# The server's probes share their checks as the router shares its lookups.
+PUBLIC |= {"paxos_ray.http.waiting"}
 # A command's child process runs the same release.
 PUBLIC |= {"paxos_ray.own_release"}
 # The live page also shows what programs have no use for.

@@ -36,7 +36,7 @@ from pydantic_core import PydanticSerializationError, to_json
 
 import paxos_ray
 from paxos_ray.agents.backend import StepBackend
-from paxos_ray.agents.output import Piece, emitting, split
+from paxos_ray.agents.output import Emitted, Piece, emitted_pieces, split
 from paxos_ray.agents.steps import current
 
 log = logging.getLogger("paxos_ray")
@@ -120,7 +120,8 @@ class Answer:
         if self._requests and parameters.output_object is not None:
             is_live = False  # the response may resume in the middle of the JSON
         kinds = ("text", "json") if self._showing.has_json else ("text",)
-        with _context().draft() as draft, emitting(parameters, kinds if is_live else ()):
+        emitted = Emitted(parameters, kinds if is_live else ())
+        with _context().draft() as draft, emitted_pieces.set(emitted):
             self._requests.append(_Request(draft, parameters, is_live))
             yield self._requests[-1]
 
@@ -226,14 +227,12 @@ async def run_and_show(
 ) -> AgentRunResult[Any]:
     """Run an agent in a workflow method and send its answer to followers."""
     answer = Answer(showing, await has_checks(ctx))
-    token = current_answer.set(answer)
     try:
-        result = await handler()
+        with current_answer.set(answer):
+            result = await handler()
     except Exception:
         answer.fail()
         raise
-    finally:
-        current_answer.reset(token)
     answer.accept(result.output)
     return result
 
@@ -323,13 +322,10 @@ async def has_output_function(ctx: RunContext[Any]) -> bool:
     """
     names = list(ctx.output_tools)
     found: list[bool] = []
-    token = _found.set(found)
-    try:
+    with _found.set(found):
         for name in names:
             with suppress(ModelRetry, UserError):
                 await ctx.submit_output(name, {"response": ""})
-    finally:
-        _found.reset(token)
     return any(found) or len(found) < len(names)
 
 

@@ -2,8 +2,8 @@
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context, ContextVar, copy_context
 from copy import copy
 from dataclasses import replace
@@ -32,7 +32,7 @@ from paxos_ray.agents.steps import (
     in_step,
     key_of,
 )
-from paxos_ray.agents.streams import streamed_request
+from paxos_ray.agents.streams import is_streaming
 
 _DETACHED_VALUES: Final = "paxos_ray: detached tools keep their values"
 """The patch that identifies the run's format.
@@ -54,19 +54,14 @@ The step returns them and is not retried.
 """
 
 
-@contextmanager
-def variables_for_steps() -> Iterator[None]:
+def variables_for_steps() -> AbstractContextManager[object]:
     """Start the block's tools and operations with the current context variables.
 
     Just before such a step, Pydantic AI sets a variable that would make the step deliver its events
     directly to the workflow method from another thread. Replay could not reproduce that. Without
     the variable, the events arrive with the step's recorded result.
     """
-    token = _variables.set(copy_context())
-    try:
-        yield
-    finally:
-        _variables.reset(token)
+    return _variables.set(copy_context())
 
 
 class _SameParameters:
@@ -181,7 +176,7 @@ class _BoundOperation:
         operation = self.operation
         if not isinstance(operation.operation_id, engine.ModelRequestId):
             return {"result": operation.result_codec.dump(await operation.handler(params))}
-        with streamed_request() if operation.operation_id.streaming else nullcontext():
+        with is_streaming.set(True) if operation.operation_id.streaming else nullcontext():
             response = await operation.handler(params)
         return record_of(response, operation.result_codec, is_of_tool=False)
 

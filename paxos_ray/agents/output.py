@@ -7,7 +7,7 @@ import asyncio
 import json
 import re
 from collections.abc import AsyncIterable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final, Literal, NamedTuple
 
@@ -155,30 +155,21 @@ def split(response: messages.ModelResponse, parameters: ModelRequestParameters) 
     return text, "".join(piece.content for piece in pieces if piece.kind == "json")
 
 
-class _Emitted(NamedTuple):
+class Emitted(NamedTuple):
     """Which kinds of pieces followers receive from the response to a request."""
 
     parameters: ModelRequestParameters
     kinds: tuple[str, ...]
 
 
-_emitted: ContextVar[_Emitted | None] = ContextVar("paxos_ray emitted pieces", default=None)
-
-
-@contextmanager
-def emitting(parameters: ModelRequestParameters, kinds: tuple[str, ...]) -> Iterator[None]:
-    """Set the kinds of pieces that the request step inside the block emits."""
-    token = _emitted.set(_Emitted(parameters, kinds))
-    try:
-        yield
-    finally:
-        _emitted.reset(token)
+emitted_pieces: ContextVar[Emitted | None] = ContextVar("paxos_ray emitted pieces", default=None)
+"""Set around a request's step, which then emits these pieces."""
 
 
 async def emit_response(_: object, events: AsyncIterable[messages.AgentStreamEvent]) -> None:
     """Emit a model's response from inside the request's step."""
     context = current(paxos_ray.StepContext)
-    emitted = _emitted.get()
+    emitted = emitted_pieces.get()
     if context is None or emitted is None or not emitted.kinds:
         return
     splitter = Splitter(emitted.parameters)

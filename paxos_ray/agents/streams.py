@@ -6,8 +6,8 @@ response.
 
 import logging
 import sys
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from functools import lru_cache
 from types import new_class
@@ -51,22 +51,13 @@ _NATIVE_DOMAINS: Final = {
 Their OpenAI-compatible APIs may not.
 """
 
-_is_streaming: ContextVar[bool] = ContextVar("paxos_ray agent streams", default=False)
-
-
-@contextmanager
-def streamed_request() -> Iterator[None]:
-    """Mark the block in which a streamed request's step calls Pydantic AI."""
-    token = _is_streaming.set(True)
-    try:
-        yield
-    finally:
-        _is_streaming.reset(token)
+is_streaming: ContextVar[bool] = ContextVar("paxos_ray agent streams", default=False)
+"""True while a streamed request's step calls Pydantic AI."""
 
 
 def with_whole_answers(model: Model) -> Model | None:
-    """Return the replacement model inside `streamed_request`, or None elsewhere."""
-    return OpenModel(_checking(model)) if _is_streaming.get() else None
+    """Return the replacement model while `is_streaming`, or None otherwise."""
+    return OpenModel(_checking(model)) if is_streaming.get() else None
 
 
 def _checking(model: Model) -> Model:

@@ -167,7 +167,7 @@ def exactly_once(owned: Sequence[Operation], log: ObservedLog) -> Check:
         known = operation.returned is not None
         at = tuple(places.get(call, ()))
         attempts.append(Attempt(operation.client, call, at, known, operation.result))
-    wrong = [*log.wrong, *find_violations(log, attempts)]
+    wrong = [*log.wrong, *find_violations(log.applied, attempts)]
     acknowledged = sum(attempt.acknowledged for attempt in attempts)
     says = (
         f"{acknowledged:,} acknowledged and {len(attempts) - acknowledged:,} other operations "

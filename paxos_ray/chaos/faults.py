@@ -10,12 +10,11 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from signal import SIGCONT, SIGSTOP
 
-from paxos_ray.chaos import throttle
 from paxos_ray.chaos.accounts import HOSTS
 from paxos_ray.chaos.errors import FaultRefused, FaultSkipped
 from paxos_ray.chaos.ray_support import restart_deputy
 from paxos_ray.chaos.schedule import Strike
-from paxos_ray.chaos.target import SEATS, Target, kill
+from paxos_ray.chaos.target import SEATS, Target, end_throttle, kill, throttle
 from paxos_ray.durable.status import HostStatus
 from paxos_ray.island.status import CitizenStatus, IslandStatus
 from paxos_ray.retry import Deadline
@@ -53,7 +52,7 @@ def freeze(target: Target, strike: Strike, undo: Undo) -> str:
         else [target.victim(strike, status)]
     )
     for citizen in victims:
-        undo(_thaw, target, citizen)  # the next call may take effect even if it times out
+        undo(_resume, target, citizen, kill, SIGCONT)  # even a call that times out may take effect
         target.on(citizen.node_id or "", kill, citizen.pid, SIGSTOP)
     return f"{', '.join(map(_describe, victims))} frozen"
 
@@ -61,19 +60,16 @@ def freeze(target: Target, strike: Strike, undo: Undo) -> str:
 def slow_down(target: Target, strike: Strike, undo: Undo) -> str:
     """Throttle a citizen's process so that it runs only one ninth of the time."""
     citizen = target.victim(strike, target.status())
-    undo(_speed_up, target, citizen)
-    target.on(citizen.node_id or "", throttle.begin, citizen.pid)
+    undo(_resume, target, citizen, end_throttle)
+    target.on(citizen.node_id or "", throttle, citizen.pid)
     return f"{_describe(citizen)} slowed down"
 
 
-def _speed_up(target: Target, citizen: CitizenStatus) -> None:
-    if target.is_alive(citizen.node_id):
-        target.on(citizen.node_id or "", throttle.end, citizen.pid)
-
-
-def _thaw(target: Target, frozen: CitizenStatus | HostStatus) -> None:
-    if target.is_alive(frozen.node_id):  # its node may have died
-        target.on(frozen.node_id or "", kill, frozen.pid, SIGCONT)
+def _resume(
+    target: Target, victim: CitizenStatus | HostStatus, function: Callable[..., None], *more: object
+) -> None:
+    if target.is_alive(victim.node_id):  # its node may have died
+        target.on(victim.node_id or "", function, victim.pid, *more)
 
 
 def kill_coordinator(target: Target, strike: Strike, undo: Undo) -> str:
@@ -135,7 +131,7 @@ def freeze_host(target: Target, strike: Strike, undo: Undo) -> str:
     The host then resumes with slots that it no longer owns.
     """
     host = target.victim_host(strike)
-    undo(_thaw, target, host)
+    undo(_resume, target, host, kill, SIGCONT)
     target.on(host.node_id or "", kill, host.pid, SIGSTOP)
     target.lost_hosts.add(host.id)
     undo(_await_host_removal, target, host)

@@ -142,10 +142,8 @@ class NodeAgents:
         raises.
         """
         self.ready([node])
-        remote_method, description = (
-            self._agents[node].run,
-            f"{function.__name__} on node {node[:8]}",
-        )
+        remote_method = self._agents[node].run
+        description = f"{function.__name__} on node {node[:8]}"
         try:
             result: T = _call_with_retries(
                 lambda: remote_method.remote(function, arguments), timeout_s, timeout_s, description

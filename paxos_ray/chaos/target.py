@@ -1,10 +1,11 @@
 """The island and cluster that faults act on. Chooses victims and waits for recovery."""
 
 import os
+import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from signal import SIGKILL, Signals
+from signal import SIGCONT, SIGKILL, SIGSTOP, Signals
 from typing import Any
 
 from paxos_ray.chaos.accounts import HOSTS
@@ -34,6 +35,11 @@ _POLL_INTERVAL_S = 0.25
 _RESTART_AFTER_S = 3.0  # a node that Ray has not listed for this long is restarted
 _RESTART_INTERVAL_S = 75.0  # between attempts; nodes start slowly on a busy machine
 _STARTED_AFTER_S = 10.0  # a node listed this long after a restart is the new instance
+
+THROTTLE_STOPPED_S = 0.04
+THROTTLE_RUNNING_S = 0.005
+
+_stop_events: dict[int, threading.Event] = {}
 
 
 class Target:
@@ -227,3 +233,27 @@ def kill(pid: int, signal: Signals = SIGKILL) -> None:
             os.kill(pid, signal)
         elif title:  # empty if the process has exited or is just starting
             raise FaultSkipped(f"process {pid} is no longer a Ray actor")
+
+
+def throttle(pid: int) -> None:
+    """Repeatedly suspend and resume a Ray actor's process until `end_throttle`. Idempotent."""
+    if pid not in _stop_events:
+        ending = _stop_events[pid] = threading.Event()
+        threading.Thread(
+            target=_stop_and_resume, args=(pid, ending), name="throttle", daemon=True
+        ).start()
+
+
+def end_throttle(pid: int) -> None:
+    """Let the process run at full speed, even if an earlier agent left it suspended."""
+    if pid in _stop_events:
+        _stop_events.pop(pid).set()
+    kill(pid, SIGCONT)
+
+
+def _stop_and_resume(pid: int, ending: threading.Event) -> None:
+    with suppress(FaultSkipped):  # the process has exited
+        while not ending.wait(THROTTLE_RUNNING_S):
+            kill(pid, SIGSTOP)
+            time.sleep(THROTTLE_STOPPED_S)
+            kill(pid, SIGCONT)

@@ -14,7 +14,7 @@ import re
 import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple
 
 import paxos_ray
 from paxos_ray.cli import folders, gateways
@@ -37,30 +37,24 @@ _RAYLET = re.compile(r"(?:(?:/(?:(?! -).)*|\S*)/)?raylet -.*?-gcs-address=(\S+)"
 """Matches a raylet's command line. Its absolute path may contain spaces."""
 
 
-class Place(Protocol):
-    """A Ray cluster, a gateway or a directory of embedded islands."""
+class Place(NamedTuple):
+    """A gateway or a directory of embedded islands, in the form that `--address` accepts."""
 
-    @property
-    def address(self) -> str:
-        """The address, in the form that `--address` accepts."""
-
-
-class _OtherPlace(NamedTuple):
     address: str
 
 
 @contextmanager
-def running(address: str | None) -> Iterator[Place]:
+def running(address: str | None) -> Iterator[Place | Cluster]:
     """Use the directory or gateway at `address`, or connect with `on_ray` if it is a cluster."""
     global last_used
     if folders.is_folder(address):
         last_used = None
         with folders.opened(address) as folder, only_results(sys.stderr):
-            yield _OtherPlace(str(folder.path))
+            yield Place(str(folder.path))
     elif is_gateway(address):
         last_used = None
         with gateways.opened(address) as url, only_results(sys.stderr):
-            yield _OtherPlace(url)
+            yield Place(url)
     else:
         with on_ray(address) as cluster:
             yield cluster
@@ -119,7 +113,7 @@ def is_available(address: str | None) -> bool:
     return _effective_address(address) != "auto" or bool(local_clusters())
 
 
-def running_or_new(address: str | None) -> AbstractContextManager[Place]:
+def running_or_new(address: str | None) -> AbstractContextManager[Place | Cluster]:
     """Use the running cluster, or start one on this machine unless `is_available`."""
     if is_available(address):
         return running(address)

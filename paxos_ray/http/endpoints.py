@@ -68,9 +68,8 @@ class Exchange(NamedTuple):
         async def call() -> Any:
             return await (await method.submit(**arguments))
 
-        return _json(
-            signature.result_json(await within(self.runs.timeout_s, call()), self.runs.keys)
-        )
+        value = await within(self.runs.timeout_s, call())
+        return _json(signature.result.json(value, self.runs.keys))
 
     async def start(self, signature: Signature, if_open: str) -> Response:
         """Start a run, or return an open run of the workflow if `if_open` selects one."""

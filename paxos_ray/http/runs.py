@@ -180,7 +180,7 @@ class Runs(NamedTuple):
                 value = await within(self.timeout_s, run.result_async(wait_s))
                 if status.state == "failed":  # the run has since been retried
                     status = await self.status(run)
-                result = json.loads(self.workflows[status.method].result_json(value, self.keys))
+                result = json.loads(self.workflows[status.method].result.json(value, self.keys))
             except Exception as raised:
                 is_of_read = isinstance(raised, paxos_ray.IslandError | paxos_ray.UnknownRun)
                 if is_of_read and not is_from_method(raised):

@@ -68,7 +68,7 @@ class Signature:
         self._names = {*fields, *schema["properties"]}  # including aliases
         self._shape = Shape(self.arguments)
         self.returns: Any = hints.get("return", Any)
-        self._result = ResultType(self.returns, f"the result of {name}")
+        self.result = ResultType(self.returns, f"the result of {name}")
 
     def check_url(self, query: Iterable[str], sent: Any) -> None:
         """Reject an argument passed in the URL, since the method would use its default.
@@ -99,10 +99,6 @@ class Signature:
             for name, value in keys.added(arguments | left_out, self._shape).items()
             if name not in left_out or value is not left_out[name]
         }
-
-    def result_json(self, value: Any, keys: TenantKeys | None) -> bytes:
-        """Serialize a result as JSON, without tenant prefixes. Raises `NotJson`."""
-        return self._result.json(value, keys)
 
 
 class ResultType:

@@ -65,11 +65,8 @@ def with_integer_keys(annotation: Any) -> Any:
 
 
 def _take_integers(value: Any, validate: Callable[[Any], Any]) -> Any:
-    token = MARK.takes_integers.set(True)
-    try:
+    with MARK.takes_integers.set(True):
         return validate(value)
-    finally:
-        MARK.takes_integers.reset(token)
 
 
 def is_blank(default: object) -> bool:

@@ -11,7 +11,9 @@ even if the call is slow.
 import asyncio
 import inspect
 import logging
+import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
+from concurrent.futures import Future
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any
@@ -36,6 +38,34 @@ async def within[T](timeout_s: float, work: Awaitable[T]) -> T:
         if not limit.expired():
             raise
     raise TimedOut(f"no answer within {timeout_s:g} s")
+
+
+class SharedCall[T]:
+    """Runs a blocking function in a thread. Concurrent callers share one call, even across loops.
+
+    Unlike an executor's thread, the daemon thread does not delay server shutdown.
+    """
+
+    def __init__(self, function: Callable[[], T]) -> None:
+        self._function = function
+        self._lock = threading.Lock()
+        self._call: Future[T] | None = None
+
+    async def result(self, timeout_s: float) -> T:
+        """Join the running call or start one. Raises `TimedOut` or the function's error."""
+        with self._lock:
+            if (call := self._call) is None or call.done():
+                call = Future()
+                call.set_running_or_notify_cancel()  # so that no caller can cancel it
+                threading.Thread(target=self._run, args=(call,), daemon=True).start()
+                self._call = call
+        return await within(timeout_s, asyncio.wrap_future(call))
+
+    def _run(self, call: Future[T]) -> None:
+        try:
+            call.set_result(self._function())
+        except Exception as error:  # noqa: BLE001 - re-raised in the callers
+            call.set_exception(error)
 
 
 async def while_connected[T](receive: Receive, work: Coroutine[Any, Any, T]) -> T:

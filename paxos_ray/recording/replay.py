@@ -1,9 +1,13 @@
-"""Replay recorded calls on a new Legislator and compare its record with the file."""
+"""Find records, group them into runs, and replay them.
+
+A replay makes the recorded calls on a new Legislator and compares its record with the file.
+"""
 
 import json
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing
+import os
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -220,3 +224,49 @@ def entries_after(legislator: Legislator, position: Position) -> Iterable[Entry]
     """Return the committed entries after `position`, or all if it is not in the log."""
     entries = legislator.log.after(position)
     return legislator.log if entries is None else entries
+
+
+def runs(files: Sequence[Path]) -> dict[str, list[Path]]:
+    """Group record files by run.
+
+    A run consists of all records with the same cluster ID. They can be in different directories,
+    since they may come from several nodes. Simulated islands all share one cluster ID, so for them
+    each directory is a run.
+
+    Returns:
+        Each run's files, keyed by their directory plus, if that is ambiguous, the cluster ID.
+
+    Raises:
+        RecordError: A file is not a valid record.
+        OSError: A file cannot be read.
+    """
+    starts = {path: _start(path) for path in files}
+    foundings = Counter(republic for republic, founds in starts.values() if founds)
+    neighbours = {path.parent: republic for path, (republic, _) in starts.items() if republic}
+    groups: dict[tuple[str, Path | None], list[Path]] = defaultdict(list)
+    for path, (known, _) in starts.items():
+        republic = known or neighbours.get(path.parent, "")
+        groups[republic, path.parent if foundings[republic] > 1 else None].append(path)
+    places = {key: os.path.commonpath([p.parent for p in paths]) for key, paths in groups.items()}
+    uses = Counter(places.values())
+    return {
+        f"{place} ({key[0][:8]})" if uses[place] > 1 else place or ".": groups[key]
+        for key, place in places.items()
+    }
+
+
+def _start(path: Path) -> tuple[str, bool]:
+    """Return a record's cluster ID and whether its citizen founded the island.
+
+    The ID is empty if the record ends before it appears.
+    """
+    with closing(read(path)) as lines, suppress(Torn):
+        for _, _, fields in lines:
+            if "raises" in fields:
+                continue
+            match fields:
+                case {"call": "resume", "kept": {"kept": [republic, *_]}}:
+                    return str(republic), False
+                case {"call": "bootstrap" | "refound" | "join" as call, "republic": republic}:
+                    return str(republic), call != "join"
+    return "", False

@@ -16,8 +16,7 @@ from paxos_ray.recording.files import (
 )
 from paxos_ray.recording.incidents import Incident, incidents
 from paxos_ray.recording.recorder import Recorder, Recording
-from paxos_ray.recording.replay import Difference, Replayed, records, replay
-from paxos_ray.recording.runs import runs
+from paxos_ray.recording.replay import Difference, Replayed, records, replay, runs
 from paxos_ray.simulation.histories.counterexample import Window
 from paxos_ray.simulation.histories.history import HistoryRecorder, InvalidHistory, Operation
 from paxos_ray.simulation.histories.linearizability import TooManyOrders, check

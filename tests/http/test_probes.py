@@ -8,7 +8,6 @@ import pytest
 
 import paxos_ray
 from paxos_ray.cli.commands.http import _Api
-from paxos_ray.cli.commands.targets import KeyType
 from tests.http.answers import ROPE, problem
 from tests.support.soon import SOON_S, until
 
@@ -24,7 +23,8 @@ def test_probes_need_no_token_and_follow_the_island(
         return [each.status_code for each in answers]
 
     monkeypatch.setattr("paxos_ray.cli.http_middleware.TIMEOUT_S", SOON_S)
-    api = _Api("readyz", "tests.http.shop:Order", ["add"], [], [], KeyType.TEXT, b"token", False)
+    api = _Api("readyz", "tests.http.shop:Order", ["add"])
+    api.token = b"token"
     served, make_app = api.load(is_embedded=True)
     island = paxos_ray.embed("probed", storage=tmp_path / "first", secret=SECRET)
     try:

@@ -163,7 +163,7 @@ def judge(
     test can plant an error in it.
     """
     replay = Replay(log)
-    found = find_violations(replay, [write for each in witnesses for write in each.writes])
+    found = find_violations(replay.applied, [write for each in witnesses for write in each.writes])
     assert not found, found[:3]
     if kind == "counter":
         operations, model = [o for o in recorder.operations() if o.object == name], CounterModel()

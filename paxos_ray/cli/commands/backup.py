@@ -10,7 +10,7 @@ from rich.table import Table
 import paxos_ray
 from paxos_ray.cli import folders, secret
 from paxos_ray.cli.commands import islands
-from paxos_ray.cli.commands.launch_options import EncryptTo, LaunchOptions
+from paxos_ray.cli.commands.launch_options import ArchiveOptions, EncryptTo, LaunchOptions
 from paxos_ray.cli.commands.targets import IslandTarget
 from paxos_ray.cli.exit_codes import Exit
 from paxos_ray.cli.options import (
@@ -166,13 +166,16 @@ def restore(
     decrypt_with: DecryptWith = None,
     *,
     options: LaunchOptions,
+    archiving: ArchiveOptions,
 ) -> None:
     """Launch an island from a backup or an archive.
 
     In other respects, this works like `launch`; see its help. An island with this name must not
     already be running. Only restore backups that you trust, because they can execute code.
     """
-    arguments = options.arguments() | {
+    arguments = {
+        **options.arguments(),
+        **archiving.arguments(),
         "from_backup": source,
         "at": at,
         "decrypt_with": decrypt_with,

@@ -152,7 +152,7 @@ _RUNNING: Entries = {
         "Scale an island automatically based on its read rate.",
         cls=TakesNumbers,
     ),
-    "quota": Command("quota:quota", "Show the quota and the largest objects, or set the quota."),
+    "quota": Command("islands:quota", "Show the quota and the largest objects, or set the quota."),
     "renew": Command(
         "islands:renew", "Replace all of an island's citizens and hosts, one at a time."
     ),

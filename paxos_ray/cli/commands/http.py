@@ -4,10 +4,11 @@ import os
 import socket
 import warnings
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 from urllib.parse import quote
 
 import typer
@@ -42,60 +43,7 @@ _SIGNAL_TYPES = {"": Any, "bool": bool, "int": int, "float": float, "str": str}
 
 def http(
     name: IslandName,
-    group: Group,
-    cls: Annotated[
-        str, typer.Argument(metavar="MODULE:CLASS", help="The class, such as shop.orders:Order.")
-    ],
-    method: Annotated[
-        list[str],
-        typer.Option("--method", metavar="NAME", help="A method, query or workflow to serve."),
-    ],
-    signal: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--signal",
-            metavar="NAME[=TYPE]",
-            help="A signal to serve. NAME may contain a *. TYPE is bool, int, float, str or "
-            "MODULE:CLASS, and defaults to any JSON.",
-        ),
-    ] = None,
-    request: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--request",
-            metavar="NAME[=TYPE,TYPE]",
-            help="A request to serve, with its value type and reply type, as for --signal.",
-        ),
-    ] = None,
-    join: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--join",
-            metavar="NAME",
-            help="A workflow for which a start returns the actor's open run.",
-        ),
-    ] = None,
-    join_queued: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--join-queued",
-            metavar="NAME",
-            help="Like --join, but only for a run that has not started.",
-        ),
-    ] = None,
-    error: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--error", metavar="CLASS=STATUS", help="An exception to expose, such as shop:Gone=409."
-        ),
-    ] = None,
-    show_progress: Annotated[
-        bool,
-        typer.Option(
-            "--show-progress", help="Include a run's latest output and waits in its status."
-        ),
-    ] = False,
-    key_type: OfType = KeyType.TEXT,
+    api: _Api,
     listen: Annotated[
         str, typer.Option("--listen", metavar="IP", help="The address to listen on.")
     ] = "127.0.0.1",
@@ -147,8 +95,8 @@ def http(
         raise CommandError(
             "this command needs: pip install 'fastapi>=0.172,<1' 'uvicorn>=0.59,<1'", Exit.REFUSED
         )
-    if set(group) & set("{}/%"):
-        raise CommandError(f"the name {group!r} cannot be part of a path", Exit.USAGE)
+    if set(api.group) & set("{}/%"):
+        raise CommandError(f"the name {api.group!r} cannot be part of a path", Exit.USAGE)
     if reload and embed is None:
         raise CommandError("--reload needs --embed. On Ray, use `deploy` instead", Exit.USAGE)
     if embed is not None and (storage is not None or address is not None):
@@ -159,20 +107,7 @@ def http(
     if any(archiving) and storage is None and embed is None:
         raise CommandError("the archive options need --storage or --embed", Exit.USAGE)
     start = archiving.arguments() | ({} if create is None else {"create": create})
-    token = _take_token(listen)
-    api = _Api(
-        group,
-        cls,
-        method,
-        signal or [],
-        error or [],
-        key_type,
-        token,
-        show_progress,
-        tuple(join or ()),
-        tuple(request or ()),
-        tuple(join_queued or ()),
-    )
+    api.token = _take_token(listen)
     with bind(listen, port) as listener:
         if is_client:
             _serve_as_client(name, api, address, listener)
@@ -188,24 +123,69 @@ def http(
             raise typer.Exit(128 + serve_with_reloads(serve, serve_app, listener, embed))
 
 
-class _Api(NamedTuple):
-    """The routes requested on the command line, not yet parsed."""
+@dataclass
+class _Api:
+    """The routes requested on the command line, not yet parsed. See `registration.expanded`."""
 
-    group: str
-    cls: str
-    methods: list[str]
-    signals: list[str]
-    errors: list[str]
-    key_type: KeyType
-    token: bytes | None
-    show_progress: bool
-    joins: tuple[str, ...] = ()
-    requests: tuple[str, ...] = ()
-    queued_joins: tuple[str, ...] = ()
+    group: Group
+    cls: Annotated[
+        str, typer.Argument(metavar="MODULE:CLASS", help="The class, such as shop.orders:Order.")
+    ]
+    methods: Annotated[
+        list[str],
+        typer.Option("--method", metavar="NAME", help="A method, query or workflow to serve."),
+    ]
+    signals: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--signal",
+            metavar="NAME[=TYPE]",
+            help="A signal to serve. NAME may contain a *. TYPE is bool, int, float, str or "
+            "MODULE:CLASS, and defaults to any JSON.",
+        ),
+    ] = None
+    requests: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--request",
+            metavar="NAME[=TYPE,TYPE]",
+            help="A request to serve, with its value type and reply type, as for --signal.",
+        ),
+    ] = None
+    joins: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--join",
+            metavar="NAME",
+            help="A workflow for which a start returns the actor's open run.",
+        ),
+    ] = None
+    queued_joins: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--join-queued",
+            metavar="NAME",
+            help="Like --join, but only for a run that has not started.",
+        ),
+    ] = None
+    errors: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--error", metavar="CLASS=STATUS", help="An exception to expose, such as shop:Gone=409."
+        ),
+    ] = None
+    show_progress: Annotated[
+        bool,
+        typer.Option(
+            "--show-progress", help="Include a run's latest output and waits in its status."
+        ),
+    ] = False
+    key_type: OfType = KeyType.TEXT
+    token: bytes | None = field(default=None, init=False)  # not an option: see `TOKEN`
 
     def _if_open(self) -> dict[str, _Join]:
-        if_open: dict[str, _Join] = dict.fromkeys(self.joins, "join")
-        for name in self.queued_joins:
+        if_open: dict[str, _Join] = dict.fromkeys(self.joins or (), "join")
+        for name in self.queued_joins or ():
             if if_open.setdefault(name, "join_queued") == "join":
                 raise CommandError(f"use either --join or --join-queued for {name}", Exit.USAGE)
         for name, choice in if_open.items():
@@ -228,9 +208,9 @@ class _Api(NamedTuple):
         if missing := [each for each in self.methods if not hasattr(served, each)]:
             raise CommandError(f"{self.cls} has no method {missing[0]!r}", Exit.USAGE)
         if_open = self._if_open()
-        signals = dict(map(_parse_signal, self.signals))
-        requests = dict(map(_parse_request, self.requests))
-        errors = dict(map(_parse_error, self.errors))
+        signals = dict(map(_parse_signal, self.signals or ()))
+        requests = dict(map(_parse_request, self.requests or ()))
+        errors = dict(map(_parse_error, self.errors or ()))
 
         def make_app(island: paxos_ray.Island, key: bytes | None) -> ASGIApp:
             routes = router(

@@ -1,4 +1,4 @@
-"""The commands that launch, scale, upgrade, show and shut down an island."""
+"""The commands that launch, scale, limit, upgrade, show and shut down an island."""
 
 import signal
 import time
@@ -11,7 +11,7 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli import cluster, folders, secret
-from paxos_ray.cli.commands.launch_options import Create, LaunchOptions
+from paxos_ray.cli.commands.launch_options import ArchiveOptions, Create, LaunchOptions, parse_size
 from paxos_ray.cli.commands.targets import ClusterTarget, IslandTarget
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import (
@@ -26,8 +26,19 @@ from paxos_ray.cli.options import (
     storage_directory,
 )
 from paxos_ray.cli.output import advice
-from paxos_ray.cli.output.render import can_ask, confirm, print_json, print_line, print_prose, say
-from paxos_ray.cli.output.status_table import show_status, status_json
+from paxos_ray.cli.output.render import (
+    can_ask,
+    cell,
+    confirm,
+    fields_json,
+    print_json,
+    print_line,
+    print_prose,
+    print_table,
+    say,
+    table,
+)
+from paxos_ray.cli.output.status_table import SIZE_FIELDS, show_status, state_size, status_json
 from paxos_ray.cli.signals import wait_interruptibly
 from paxos_ray.wire.addresses import is_gateway
 
@@ -65,6 +76,7 @@ def launch(
     create: Create = None,
     *,
     options: LaunchOptions,
+    archiving: ArchiveOptions,
 ) -> None:
     """Launch an island.
 
@@ -72,7 +84,7 @@ def launch(
     If there is no cluster, or with --address local, the command starts one. The island then runs
     until Ctrl-C, and other commands on this machine can use it.
     """
-    arguments = options.arguments()
+    arguments = options.arguments() | archiving.arguments()
     arguments |= {"storage": storage, "get_if_exists": get_if_exists, "create": create}
     run(name, options.citizens, arguments, options.address, options.as_json)
 
@@ -112,7 +124,7 @@ def run(
         launched = _status_after_launch(island)
         _show(launched, as_json)
         if is_embedded:
-            _run_until_interrupted(launched, ray_cluster)
+            _run_until_interrupted(launched, ray_cluster.address)
             return
     end = advice.quoted_command("shutdown", name, address=address)
     say(
@@ -369,17 +381,15 @@ def _show(current: IslandStatus, as_json: bool) -> None:
         show_status(current)
 
 
-def _run_until_interrupted(launched: IslandStatus, ray_cluster: cluster.Place) -> None:
+def _run_until_interrupted(launched: IslandStatus, address: str) -> None:
     """Tell the user how to reach the island, then wait for Ctrl-C or SIGTERM."""
     ended, name = Event(), launched.name
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda _number, _frame: ended.set())
     alone = len(cluster.local_clusters()) < 2
-    status_command = advice.quoted_command(
-        "status", name, address=None if alone else ray_cluster.address
-    )
+    status_command = advice.quoted_command("status", name, address=None if alone else address)
     say(
-        f"The island {name} is running on a new Ray cluster at {ray_cluster.address}. Ctrl-C "
+        f"The island {name} is running on a new Ray cluster at {address}. Ctrl-C "
         f"stops both. Until then, use the island from another terminal: {status_command}"
     )
     wait_interruptibly(ended.wait)
@@ -427,3 +437,35 @@ def _why_unsafe(status: IslandStatus) -> str | None:
                 "three voters on different nodes, and spreads them when nodes are available"
             )
     return None
+
+
+def quota(
+    target: IslandTarget,
+    size: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="SIZE", help="The new quota, such as 500MB or 2GiB, or `none` to remove it."
+        ),
+    ] = None,
+) -> None:
+    """Show the quota and the largest objects, or set the quota.
+
+    While the state is at its quota, calls that would grow it are rejected. Reads and deletions
+    still work.
+    """
+    if size is not None:
+        limit = None if size.lower() == "none" else parse_size(size)
+        with target.attached() as island:
+            island.set_quota(limit, timeout_s=target.timeout)
+        has = "no quota" if limit is None else f"a quota of {limit:,} bytes"
+        target.report(f"The island {target.name} has {has} now.", quota_bytes=limit)
+        return
+    with target.attached() as island:
+        status = island.status(timeout_s=target.timeout)
+    if target.as_json:
+        target.print_json(**fields_json(status, *SIZE_FIELDS))
+        return
+    rows = table("object", "bytes", right=[1])
+    for each, size_bytes in status.object_bytes.items():
+        rows.add_row(cell(each), cell(f"{size_bytes:,}"))
+    print_table(target.name, rows, [state_size(status)])

@@ -3,11 +3,11 @@
 import json
 import re
 from datetime import timedelta
+from fractions import Fraction
 from typing import Annotated, Any, Literal, NamedTuple
 
 import typer
 
-from paxos_ray.cli.commands.quota import QuotaOption, parse_size
 from paxos_ray.cli.options import ClusterAddress, Json, Record, Timeout
 
 Create = Annotated[
@@ -40,47 +40,40 @@ EncryptTo = Annotated[
     ),
 ]
 
-NoEncrypt = Annotated[
-    bool,
-    typer.Option(
-        "--no-encrypt",
-        help="Stop encrypting. By default, a stored or restored island keeps its public keys.",
-    ),
-]
-
-Archive = Annotated[
-    str | None,
-    typer.Option(
-        "--archive",
-        metavar="URL",
-        help="Continuously write the log and state to this directory for point-in-time "
-        "recovery. Must be a URL or a path that all nodes share.",
-    ),
-]
-
-NoArchive = Annotated[
-    bool, typer.Option("--no-archive", help="Start a stored island without its archive.")
-]
-
-Keep = Annotated[
-    float | None,
-    typer.Option(
-        "--keep",
-        min=0.001,
-        metavar="DAYS",
-        help="The retention period of the archive. Defaults to a stored island's last value, or 7.",
-    ),
-]
-
 
 class ArchiveOptions(NamedTuple):
     """The options for an island's archive and encryption. See `registration.expanded`."""
 
-    archive: Archive = None
-    no_archive: NoArchive = False
-    keep: Keep = None
+    archive: Annotated[
+        str | None,
+        typer.Option(
+            "--archive",
+            metavar="URL",
+            help="Continuously write the log and state to this directory for point-in-time "
+            "recovery. Must be a URL or a path that all nodes share.",
+        ),
+    ] = None
+    no_archive: Annotated[
+        bool, typer.Option("--no-archive", help="Start a stored island without its archive.")
+    ] = False
+    keep: Annotated[
+        float | None,
+        typer.Option(
+            "--keep",
+            min=0.001,
+            metavar="DAYS",
+            help="The retention period of the archive. Defaults to a stored island's last value, "
+            "or 7.",
+        ),
+    ] = None
     encrypt_to: EncryptTo = None
-    no_encrypt: NoEncrypt = False
+    no_encrypt: Annotated[
+        bool,
+        typer.Option(
+            "--no-encrypt",
+            help="Stop encrypting. By default, a stored or restored island keeps its public keys.",
+        ),
+    ] = False
 
     def arguments(self) -> dict[str, Any]:
         """Return the keyword arguments for `launch` or `embed`. Raises `typer.BadParameter`."""
@@ -123,9 +116,6 @@ class LaunchOptions(NamedTuple):
             "--storage-shared", help="Allow a directory on a server that all nodes share."
         ),
     ] = False
-    archive: Archive = None
-    no_archive: NoArchive = False
-    keep: Keep = None
     address: ClusterAddress = None
     timeout: Timeout = 120.0
     as_json: Json = False
@@ -143,23 +133,24 @@ class LaunchOptions(NamedTuple):
             "--ports", metavar="FIRST-LAST", help="The port range for direct connections."
         ),
     ] = None
-    quota: QuotaOption = None
+    quota: Annotated[
+        str | None,
+        typer.Option(
+            "--quota",
+            metavar="SIZE",
+            help="Reject growth once the state reaches this size, such as 500MB or 2GiB.",
+        ),
+    ] = None
     label_selector: LabelSelector = None
-    encrypt_to: EncryptTo = None
-    no_encrypt: NoEncrypt = False
 
     def arguments(self) -> dict[str, Any]:
         """Return the keyword arguments for `paxos_ray.launch`. Raises `typer.BadParameter`."""
-        archiving = ArchiveOptions(
-            self.archive, self.no_archive, self.keep, self.encrypt_to, self.no_encrypt
-        )
         return {
             "record": self.record,
             "quota_bytes": parse_size(self.quota),
             "label_selector": parse_selector(self.label_selector),
             "storage_sync": self.storage_sync,
             "storage_shared": self.storage_shared,
-            **archiving.arguments(),
             "timeout_s": self.timeout,
             **_line_arguments(self.lines, self.ports),
         }
@@ -196,3 +187,20 @@ def _line_arguments(lines: bool, ports: str | None) -> dict[str, Any]:
         message = f"{ports!r} is not a range of ports such as 20000-20100"
         raise typer.BadParameter(message, param_hint="--ports")
     return {"lines": lines, "ports": (int(found[1]), int(found[2]))}
+
+
+def parse_size(text: str | None) -> int | None:
+    """Parse a size such as `1.5GB` into bytes, passing None through.
+
+    Raises `typer.BadParameter` if the size is invalid.
+    """
+    if text is None:
+        return None
+    if found := re.fullmatch(
+        r"(\d{1,18}(?:\.\d{1,9})?) *(?:([kmgt])(i?))?b?", text.strip().lower()
+    ):
+        number, prefix, binary = found.groups()
+        unit = (1024 if binary else 1000) ** " kmgt".index(prefix or " ")
+        if size := int(Fraction(number) * unit):
+            return size
+    raise typer.BadParameter(f"{text!r} is not a size above 0, such as 500MB or 2GiB")

@@ -90,7 +90,7 @@ def erase(
         print_json(_json(erased))
 
 
-def _cluster_to_search(address: str | None) -> AbstractContextManager[cluster.Place]:
+def _cluster_to_search(address: str | None) -> AbstractContextManager[object]:
     """Use the running cluster, or start one on this machine if there is none."""
     folders.refuse(address, "pass the directory with --storage, not --address", code=Exit.USAGE)
     return cluster.running_or_new(address)

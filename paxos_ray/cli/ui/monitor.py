@@ -36,42 +36,15 @@ _COUNTED = *_LISTED, "waiting", "queued"
 _ALL_STATES = *_COUNTED, "completed", "cancelled"
 
 
-class OpenRuns:
-    """The overview card that lists failed, paused and running runs across all groups.
-
-    Reads runs in a thread, so that a hung replica does not block the overview.
-    """
-
-    def __init__(self, patience_s: float) -> None:
-        self.card: dict[str, Any] | None = None
-        """A `table` of the latest runs in each state, and `counts` that link to the full lists.
-
-        None if there are no such runs.
-        """
-        self._patience_s = patience_s
-        self._lock = threading.Lock()
-
-    def refresh(self, viewer: Viewer, groups: Sequence[ActorsStatus], all_states: bool) -> None:
-        """Reload `card` unless a reload is in progress, waiting at most `patience_s`.
-
-        With `all_states`, a short table is padded with runs in the other states.
-        """
-        if self._lock.acquire(blocking=False):
-            reading = threading.Thread(
-                target=self._read, args=(viewer, groups, all_states), daemon=True
-            )
-            reading.start()
-            reading.join(self._patience_s)
-
-    def _read(self, viewer: Viewer, groups: Sequence[ActorsStatus], all_states: bool) -> None:
-        with suppress(Exception):  # the overview already reports what is wrong with the island
-            self.card = _card(viewer, groups, all_states)
-        self._lock.release()
-
-
 def _card(
     viewer: Viewer, groups: Sequence[ActorsStatus], all_states: bool
 ) -> dict[str, Any] | None:
+    """Build the overview card that lists failed, paused and running runs across all groups.
+
+    The card has a `table` of the latest runs in each state, and `counts` that link to the full
+    lists. It is None if there are no such runs. With `all_states`, a short table is padded with
+    runs in the other states.
+    """
     counts = [
         link(f"{group.runs[state]:,} {state} in {group.name}", object=group.name, choice=state)
         for state in (_ALL_STATES if all_states else _COUNTED)
@@ -134,7 +107,8 @@ class Monitor:
         self._attach = attach
         self._attached: tuple[Island, ObjectList] | None = None
         self._knowledge = KnownState()
-        self._open_runs = OpenRuns(PATIENCE_S)
+        self._runs_card: dict[str, Any] | None = None
+        self._runs_lock = threading.Lock()
         self._lock = threading.Lock()
         self._poll: threading.Thread | None = None
         self._polled_at = -POLL_INTERVAL_S
@@ -149,12 +123,23 @@ class Monitor:
         return self._connect()[1]
 
     def open_runs(self, known: KnownState) -> dict[str, Any] | None:
-        """Return `OpenRuns.card`, which keeps its last value while the island is unresponsive."""
-        attached = self._attached
-        if attached is not None and known.status is not None and known.error is None:
-            _, objects = attached
-            self._open_runs.refresh(objects.viewer, known.status.actors, is_embedded(known.status))
-        return self._open_runs.card
+        """Return the card of runs, which keeps its last value while the island is unresponsive.
+
+        Reads runs in a thread, so that a hung replica does not block the overview.
+        """
+
+        def read(objects: ObjectList, status: IslandStatus) -> None:
+            with suppress(Exception):  # the overview already reports what is wrong with the island
+                self._runs_card = _card(objects.viewer, status.actors, is_embedded(status))
+            self._runs_lock.release()
+
+        attached, status = self._attached, known.status
+        if attached is not None and status is not None and known.error is None:
+            if self._runs_lock.acquire(blocking=False):
+                reading = threading.Thread(target=read, args=(attached[1], status), daemon=True)
+                reading.start()
+                reading.join(PATIENCE_S)
+        return self._runs_card
 
     def refresh(self) -> None:
         """Start polling the island, unless a poll is in progress or was just made."""

@@ -5,7 +5,7 @@ import time
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import paxos_ray
 from paxos_ray.cli.commands.run_output import (
@@ -165,7 +165,7 @@ class RunSheets:
         start = int(request.start or 0)
         page = timeline.page_of(journal.rows, request.choice, request.search, start, now)
         family = request.viewer.family(request.name, run.key, id, PAGE_ROWS)
-        tables = [*journal.tables, *family_tables(family, _TONES)]
+        tables = [*journal.tables, *family_tables(family)]
         return Sheet(texts.plain(id), "run", facts, tables, page, _offers(run))
 
     def _journal(self, request: Request, key: ActorKey, id: str) -> _Journal:
@@ -219,8 +219,8 @@ def _totals(steps: list[RunStep]) -> Table:
     return Table("Steps by name", columns, rows, "No steps have started.")
 
 
-def family_tables(family: Family, tones: dict[str, str]) -> list[Table]:
-    """Build a run's parent and child tables, if any. `tones` maps states to colors."""
+def family_tables(family: Family) -> list[Table]:
+    """Build a run's parent and child tables, if any."""
 
     def row(relative: Relative) -> list[Cell]:
         group, run = relative
@@ -229,7 +229,7 @@ def family_tables(family: Family, tones: dict[str, str]) -> list[Table]:
             link(group, object=group),
             actor_link(group, run.key),
             {"code": texts.plain(run.method)},
-            {"text": run.state, "tone": tones.get(run.state, "neutral")},
+            {"text": run.state, "tone": _TONES.get(run.state, "neutral")},
         ]
 
     tables = []
@@ -251,18 +251,7 @@ def filter_in(state: str, typed: Mapping[str, str]) -> RunFilter:
 
     Raises `InvalidArgument` if the input is invalid.
     """
-    tags = typed.get("tags")
-    actor = typed.get("actor")
-    return checked_filter(
-        state or None,
-        tenant=typed.get("tenant") or None,
-        tags=parse_tags(_BETWEEN_TAGS.split(tags)) if tags else None,
-        key=key_in(actor) if actor else None,
-        method=typed.get("method") or None,
-        since=typed.get("since") or None,
-        until=typed.get("until") or None,
-        id=typed.get("id") or None,
-        ended_since=typed.get("ended_since") or None,
-        ended_until=typed.get("ended_until") or None,
-        zone=UTC,
-    )
+    given: dict[str, Any] = {each.parameter: typed.get(each.parameter) or None for each in FIELDS}
+    tags, actor = given.pop("tags"), given.pop("actor")
+    given["tags"] = parse_tags(_BETWEEN_TAGS.split(tags)) if tags else None
+    return checked_filter(state or None, key=actor and key_in(actor), zone=UTC, **given)

@@ -1,8 +1,8 @@
 """Checks against the log that each operation was applied exactly once."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.operations import Operation as Call
@@ -34,16 +34,9 @@ class AppliedOperation(NamedTuple):
     position: Position
 
 
-class ReplayedLog(Protocol):
-    """A log that was replayed."""
-
-    @property
-    def applied(self) -> dict[OperationId, AppliedOperation]:
-        """The applied operations, by ID."""
-        ...
-
-
-def find_violations(replay: ReplayedLog, attempts: Sequence[Attempt]) -> list[str]:
+def find_violations(
+    log: Mapping[OperationId, AppliedOperation], attempts: Sequence[Attempt]
+) -> list[str]:
     """Compare the log with the clients' results. Returns a sentence for each violation.
 
     Each acknowledged operation must have been applied once, with the result that the client
@@ -53,11 +46,7 @@ def find_violations(replay: ReplayedLog, attempts: Sequence[Attempt]) -> list[st
     expected: dict[OperationId, Attempt] = {}
     for attempt in attempts:
         description = f"{attempt.client}: {attempt.call}"
-        applications = [
-            replay.applied[operation_id]
-            for operation_id in attempt.operation_ids
-            if operation_id in replay.applied
-        ]
+        applications = [log[id] for id in attempt.operation_ids if id in log]
         violations += [
             f"{description} and {expected[operation_id].call} were both sent as "
             f"{_name(operation_id)}"
@@ -79,7 +68,7 @@ def find_violations(replay: ReplayedLog, attempts: Sequence[Attempt]) -> list[st
                 violations.append(f"{description}, at {applied.position}: {mismatch}")
     violations += [
         f"{applied.call} at {applied.position}, sent as {_name(operation_id)}, belongs to no client"
-        for operation_id, applied in replay.applied.items()
+        for operation_id, applied in log.items()
         if operation_id not in expected
     ]
     return violations

@@ -258,15 +258,12 @@ def _step_names(steps: StepName | Iterable[StepName]) -> frozenset[str]:
 def _warn_of_errors(work: Callable[[], None]) -> None:
     """Call `work` and turn exceptions from timer methods and hooks into warnings."""
     errors: list[str] = []
-    before = unreported_errors.set(errors)
-    try:
+    with unreported_errors.set(errors):
         if sys.exception() is None:
             work()
         else:  # use a thread so that the current exception is not chained to a timer's
             with ThreadPoolExecutor(1) as thread:
                 thread.submit(copy_context().run, work).result()
-    finally:
-        unreported_errors.reset(before)
     for error in errors:
         warnings.warn(error, UnheardError, stacklevel=3)
 

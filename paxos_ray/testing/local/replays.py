@@ -10,7 +10,7 @@ import time
 # ruff: noqa: SLF001 - inspects `Execution` internals that real hosts do not need
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, suppress
 from datetime import date
 from functools import cached_property, partial
 from itertools import pairwise, zip_longest
@@ -87,11 +87,9 @@ class ClockWatch:
         self.findings: dict[str, None] = {}
         self.has_library_calls = False
 
-    @contextmanager
-    def watching(self) -> Iterator[None]:
+    def watching(self) -> AbstractContextManager[None]:
         """Watch this thread."""
-        with profiling(self._on_event):
-            yield
+        return profiling(self._on_event)
 
     def _on_event(self, frame: FrameType, event: str, function: Any) -> None:
         if effect := effect_of(frame, event, function, self._package):

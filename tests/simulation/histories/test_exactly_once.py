@@ -35,8 +35,8 @@ def test_a_duplicate_is_applied_once() -> None:
     replay = ReferenceReplay(log(batch(FIRST, 1), batch(FIRST, 1, 2)))
     assert replay.states == {"x": 2}
     correct = [attempt((FIRST, 1), result=1), attempt((FIRST, 2), result=2)]
-    assert find_violations(replay, correct) == []
-    assert find_violations(replay, [correct[0], attempt((FIRST, 2))]) == []
+    assert find_violations(replay.applied, correct) == []
+    assert find_violations(replay.applied, [correct[0], attempt((FIRST, 2))]) == []
 
 
 def test_a_gap_and_an_expired_session_apply_nothing() -> None:
@@ -50,7 +50,7 @@ def test_a_gap_and_an_expired_session_apply_nothing() -> None:
 def test_faults_are_described() -> None:
     replay = ReferenceReplay(log(batch(FIRST, 1), batch(SECOND, 1)))
     once = attempt((FIRST, 1), result=1), attempt((SECOND, 1), result=2)
-    assert find_violations(replay, once) == []
+    assert find_violations(replay.applied, once) == []
     for attempts, message in (
         ([attempt((FIRST, 1), (SECOND, 1))], "is applied 2 times, at 1/3, 1/4"),
         ([*once, attempt((FIRST, 2), result=3)], "was acknowledged and is not applied"),
@@ -59,5 +59,5 @@ def test_faults_are_described() -> None:
         ([replace(once[0], call=("y", "increment", (1,))), once[1]], "is in the log as"),
         ([*once, attempt((FIRST, 1))], "were both sent as 1 of session 1/1"),
     ):
-        (fault,) = find_violations(replay, attempts)
+        (fault,) = find_violations(replay.applied, attempts)
         assert message in fault

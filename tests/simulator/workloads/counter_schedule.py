@@ -74,7 +74,7 @@ class CounterSchedule(Schedule):
     def _check_results(self) -> None:
         """Compare the clients' results, the log, and the state of the citizens."""
         replay = ReferenceReplay(self.global_log.entries.values())
-        found = find_violations(replay, self.clients.attempts())
+        found = find_violations(replay.applied, self.clients.attempts())
         if found:
             raise Violation("exactly once", "; ".join(found[:3]))
         for id, application in self._current_applications().items():
