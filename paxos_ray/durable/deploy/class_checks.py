@@ -158,9 +158,8 @@ class _MethodBody:
 
     def _attribute(self, cls: type, name: str) -> tuple[str, list[Any]]:
         owner = next((base for base in cls.__mro__ if name in vars(base)), object)
-        if owner not in self._survey.classes or name not in unshared_attributes(
-            owner, self._survey
-        ):
+        survey = self._survey
+        if owner not in survey.classes or name not in unshared_attributes(owner, survey):
             return "", []
         return f"{owner.__qualname__}.{name}", [getattr_static(owner, name)]
 

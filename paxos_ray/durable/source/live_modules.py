@@ -21,8 +21,11 @@ from paxos_ray.durable.source.changed_files import was_edited_since_import
 from paxos_ray.durable.source.pieces import SourceFiles, is_metadata
 from paxos_ray.durable.source.second_import import defines_table
 from paxos_ray.machines.user_code.applications import module_of, with_ordinary_names
-from paxos_ray.machines.user_code.imports.held_code import code_held_by
-from paxos_ray.machines.user_code.imports.import_effects import PassedCode, modules_changed_by
+from paxos_ray.machines.user_code.imports.import_effects import (
+    PassedCode,
+    code_held_by,
+    modules_changed_by,
+)
 from paxos_ray.machines.user_code.imports.module_names import FINDS_DATA, ModuleNames, Name, path_of
 from paxos_ray.system.logs import log
 

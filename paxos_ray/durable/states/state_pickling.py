@@ -11,7 +11,6 @@ import sys
 from abc import ABCMeta
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from enum import Enum
 from functools import lru_cache, partial
@@ -187,11 +186,6 @@ def _without_cache(reduction: Any) -> Any:
     if type(reduction) is tuple:
         return tuple(each for each in map(_without_cache, reduction) if each is not None)
     return reduction
-
-
-def without_extras() -> AbstractContextManager[object]:
-    """Omit extras from pickles and digests for the duration of a `with` block."""
-    return stores_extras.set(False)
 
 
 def may_have_extras(value: Any) -> bool:

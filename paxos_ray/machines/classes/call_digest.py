@@ -14,15 +14,19 @@ share a form. See `is_same_call`. Most calls have one. The others are:
 """
 
 import builtins
+import copyreg
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from functools import lru_cache, reduce
+from datetime import timezone
+from functools import lru_cache, partial, reduce
 from hashlib import blake2b, sha256
 from inspect import Parameter
 from operator import getitem, or_
 from pathlib import PurePath
 from types import BuiltinFunctionType, CodeType, UnionType
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, Generic, Literal, NamedTuple
+from urllib import parse
+from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from paxos_ray.machines.classes.decorators import methods_of
@@ -35,13 +39,6 @@ from paxos_ray.machines.user_code.digests.array_contents import (
     is_table,
     table_content,
     tensor_content,
-)
-from paxos_ray.machines.user_code.digests.portable_reductions import (
-    URLS,
-    VARYING,
-    Reduction,
-    portable_reduction,
-    url_reduction,
 )
 from paxos_ray.machines.user_code.digests.structural_digest import (
     DIGEST_BYTES,
@@ -59,6 +56,20 @@ MAPPINGS: Final = dict, getattr(builtins, "frozendict", dict)
 """The built-in mappings, whose order does not count. Python 3.15 adds the second."""
 
 _QUICK_BYTES: Final = 64 << 10  # the size from which `quick_digest` hashes a buffer differently
+
+type Reduction = tuple[Any, ...]
+
+VARYING: Final[tuple[Any, ...]] = (
+    *(PurePath, ZoneInfo, timezone, UUID, partial, AttributeError, Generic),
+)
+"""The base classes of all values that may have a `portable_reduction`."""
+
+URLS: Final = frozenset(
+    (parse.ParseResult, parse.ParseResultBytes, parse.SplitResult, parse.SplitResultBytes)
+)
+"""Named tuples that have a hidden state from Python 3.15 on."""
+
+_NEW: Final = copyreg.__newobj__  # type: ignore[attr-defined]
 
 
 class CallForms(NamedTuple):
@@ -232,7 +243,7 @@ class _UnorderedReader(StructureReader):
     def _object(self, value: Any) -> bytes:
         self.has_tables = self.has_tables or is_table(value) or is_frame(value)
         if type(value) in URLS:
-            value = Reduced(*url_reduction(value))
+            value = Reduced(_NEW, (type(value), *value))  # as up to Python 3.14
         elif type(value) is UnionType:
             self.varies = self.has_union = True
         elif value is Literal:
@@ -356,3 +367,39 @@ class _EqualityReader(_PortableReader):
         if type(state) is dict and "__pydantic_fields_set__" in state:
             state = {**state, "__pydantic_fields_set__": None}
         return super()._state(state)
+
+
+def portable_reduction(value: Any) -> Reduction | None:
+    """Return the reduction that equal values share, or None if the value's own is portable.
+
+    The reductions of some standard types depend on the Python version or on the value's origin.
+    Each result is the one that Python 3.11 gives the plainest value, and none may ever change.
+    """
+    kind: Any = type(value)
+    if kind.__reduce_ex__ is not object.__reduce_ex__ or kind in copyreg.dispatch_table:
+        return None
+    match value:
+        case PurePath() if kind.__reduce__ is PurePath.__reduce__:
+            return kind, value.parts  # since 3.13, a path keeps the pieces that it was built from
+        case ZoneInfo() if kind.__reduce__ is ZoneInfo.__reduce__:
+            return value.__reduce__()[0], (value.key, 1)  # as if it came from the cache
+        case timezone() if len(arguments := _own_reduction(value)[1]) > 1:
+            offset, name = arguments
+            return (kind, (offset,)) if name == timezone(offset).tzname(None) else None
+        case UUID() if kind is UUID and value.is_safe.value is not None:
+            return _NEW, (kind,), {"int": value.int}
+        case partial() if kind is partial:  # its `__dict__` is None until something reads it
+            make, arguments, (*call, attributes) = _own_reduction(value)
+            return (make, arguments, (*call, None)) if attributes == {} else None
+        case AttributeError() if kind.__reduce__ is AttributeError.__reduce__:
+            return kind, value.args, vars(value) or None
+        case _ if "__orig_class__" in getattr(value, "__dict__", ()):  # built as `Box[int](1)`
+            make, arguments, state, *rest = _own_reduction(value)
+            if type(state) is dict:
+                named = {name: each for name, each in state.items() if name != "__orig_class__"}
+                return make, arguments, named or None, *rest
+    return None
+
+
+def _own_reduction(value: Any) -> Any:
+    return value.__reduce_ex__(4)

@@ -170,10 +170,8 @@ class StateMigration:
         if len(candidates) != 1:
             return None
         self._moves[key] = candidates[0]
-        if (
-            len(sources := sorted(old for old, new in self._moves.items() if new == candidates[0]))
-            > 1
-        ):
+        sources = sorted(old for old, new in self._moves.items() if new == candidates[0])
+        if len(sources) > 1:
             first, second, new = map(".".join, (*sources[:2], candidates[0]))
             raise Mismatch(f"both {first} and {second} would become {new}")
         return candidates[0]

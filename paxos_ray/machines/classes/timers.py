@@ -18,7 +18,6 @@ from paxos_ray.machines.standard.schedule import Schedule
 from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.user_code.by_value import Catalogue, pack
 from paxos_ray.machines.values.limits import heft_of
-from paxos_ray.machines.values.paged_snapshot import Frozen
 
 
 class Timer(NamedTuple):
@@ -157,9 +156,9 @@ class Timers:
 
     def weighing(self) -> Weighing:
         """Estimate the size of the timers in bytes."""
-        rows: Frozen[str]
         _, rows = self._schedule.frozen()
-        return rows.pages.weighing()
+        weighing: Weighing = rows.pages.weighing()
+        return weighing
 
     def snapshot(self) -> list[tuple[str, tuple[Any, ...]]]:
         """Return all timers as plain values."""

@@ -143,10 +143,8 @@ class Catalogue:
         if sharing and loaded_class in loader.new_classes:
             for cls in (loaded_class, *loader.named_classes()):
                 if key_of(cls) not in self._classes:
-                    self._classes[key_of(cls)], self._shared[key_of(cls)] = (
-                        cls,
-                        cls is not loaded_class,
-                    )
+                    self._classes[key_of(cls)] = cls
+                    self._shared[key_of(cls)] = cls is not loaded_class
         return loaded_class
 
     def _lookups_unchanged(self, lookups: dict[Key, type | None]) -> bool:

@@ -22,7 +22,7 @@ from paxos_ray.durable.host.turns.turn_results import STARTS, Outcome, TurnKind
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.item_pickling import ItemPickler
 from paxos_ray.durable.states.state_buffers import Buffers, chunk_changes, stored_state
-from paxos_ray.durable.states.state_pickling import without_extras
+from paxos_ray.durable.states.state_pickling import stores_extras
 from paxos_ray.durable.states.state_splitting import Packed
 from paxos_ray.machines.actors.calls import is_start
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
@@ -226,7 +226,7 @@ class StateWriter:
     def _discard_extras(self, query: Turn, instance: Instance, before: list[ItemChanges]) -> None:
         """Unload an actor whose query changed only extras, or else raise `QueryWrites`."""
         method = f"{self._class.name}.{query.method}"
-        with without_extras():
+        with stores_extras.set(False):
             packed, changes = self._pack(instance, is_query=True)
             if changes != before or not self._is_same(instance, packed):
                 raise QueryWrites(

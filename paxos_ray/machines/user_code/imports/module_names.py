@@ -154,9 +154,8 @@ def _read(text: bytes, package: str) -> Scope:
                 scope.aliases.setdefault(alias.asname or bound, []).append(Name(bound))
         elif isinstance(node, ast.ImportFrom):
             with suppress(ImportError):  # a relative import beyond the top-level package
-                _add_from(
-                    scope, resolve_name("." * node.level + (node.module or ""), package), node
-                )
+                module = resolve_name("." * node.level + (node.module or ""), package)
+                _add_from(scope, module, node)
         elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             scope.functions.add(node.name)
             scope.variables.add(node.name)

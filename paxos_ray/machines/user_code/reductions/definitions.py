@@ -7,30 +7,49 @@
 * It includes the variables that pydantic captures to resolve annotations later: all variables of
   the function that defined a model, and of a `validate_call` function's module. They may be
   secrets, and are not needed once the validators are built, so they are removed.
+* It reduces type aliases, type parameters and `NewType`s to their names, which a host cannot look
+  up in a script, so the user's are pickled by value.
 
 The pickles refer only to the standard library and cloudpickle, so earlier releases can load them.
 """
 
 import dataclasses
-from annotationlib import Format, ForwardRef, annotations_to_string
+import sys
+from annotationlib import (
+    Format,
+    ForwardRef,
+    annotations_to_string,
+    call_evaluate_function,
+    type_repr,
+)
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
 from enum import EnumType
 from functools import partial
-from operator import call
-from types import FunctionType
-from typing import Any, Final, ParamSpecArgs, ParamSpecKwargs
+from operator import call, getitem, is_
+from types import FunctionType, GenericAlias
+from typing import (
+    Any,
+    Final,
+    NewType,
+    NoDefault,
+    ParamSpec,
+    ParamSpecArgs,
+    ParamSpecKwargs,
+    TypeVar,
+    TypeVarTuple,
+)
 
 from paxos_ray.machines.user_code.annotations import (
     annotations_of,
     reduce_reference,
     resolved,
+    signature_of,
     with_evaluated_annotations,
 )
-from paxos_ray.machines.user_code.reductions.annotation_trial import Trial
 from paxos_ray.machines.user_code.reductions.common import Reduced
-from paxos_ray.machines.user_code.reductions.type_definitions import KINDS, reduce_definition
+from paxos_ray.machines.user_code.user_modules import is_user_module
 
 _SENTINELS: Final = {"_MISSING_TYPE": "MISSING", "_KW_ONLY_TYPE": "KW_ONLY"}
 """The sentinels of `dataclasses` by the names of their types, which Python 3.15 does not have."""
@@ -49,6 +68,90 @@ type.__setattr__(enum, "_member_map_", by_name)
 MODEL_SCOPE: Final = "__pydantic_parent_namespace__"
 VALIDATED_CALL: Final = "ValidateCallWrapper"
 _VALIDATED_CALL_MODULE: Final = "pydantic._internal._validate_call"
+
+_STARS: Final[dict[type, str]] = {TypeVar: "", TypeVarTuple: "*", ParamSpec: "**"}
+
+KINDS: Final = frozenset(("NewType", "TypeAliasType", *(kind.__name__ for kind in _STARS)))
+"""The names of the types that `reduce_definition` accepts. Some have copies in libraries."""
+
+_PARTS: Final = "__parts__"
+
+MAX_BYTES: Final = 1 << 18
+"""How much one annotation may add to a pickle."""
+
+_KNOWN_METACLASSES: Final = sys.stdlib_module_names | {"pydantic", "typing_extensions"}
+
+
+class Trial:
+    """Pickles annotations as `pickler` would, and discards the result.
+
+    Few programs read their annotations, so an annotation must never keep code from being deployed.
+    One that cannot be sent becomes a forward reference, which raises `NameError` when evaluated.
+    """
+
+    def __init__(self, pickler: Any) -> None:
+        self.is_running = False
+        """While this is set, no annotations are added. Each gets its own trial later."""
+        self.pickling: Any = sys.modules[pickler.dispatch_table[property].__module__]
+        """The pickler's copy of cloudpickle."""
+        self._reduce = pickler.reducer_override
+        self._pickler: Any = None  # reused, so that each class is tried once
+        self._bytes_left = 0
+
+    @staticmethod
+    def of(reduce: Callable[[Any], Any]) -> Trial:
+        """Return the trial for the pickler that the method `reduce` belongs to."""
+        pickler = reduce.__self__  # type: ignore[attr-defined]
+        trial: Trial = vars(pickler).get("trial") or Trial(pickler)
+        pickler.trial = trial
+        return trial
+
+    def passes(self, annotation: Any) -> bool:
+        """Return whether an annotation can be sent."""
+        if self.is_running:
+            return False
+        if self._pickler is None:
+            self._pickler = self.pickling.Pickler.__new__(self.pickling.Pickler)
+            self._pickler.reducer_override = self._reduce_loadable
+            self._pickler.__init__(self, protocol=5)
+        self.is_running, self._bytes_left = True, MAX_BYTES
+        try:
+            self._pickler.dump(annotation)
+        except Exception:  # noqa: BLE001 - pickling runs the user's code
+            self._pickler = None  # its memo contains objects that were not written in full
+        finally:
+            self.is_running = False
+        return self._pickler is not None
+
+    def sendable(self, annotation: Any) -> Any:
+        """Return an annotation, or a forward reference if it cannot be sent."""
+        if self.passes(annotation):
+            return annotation
+        # No module defines this name, so it cannot resolve to the wrong type.
+        words = "".join(each if each.isalnum() else "_" for each in type_repr(annotation)[:80])
+        return ForwardRef(f"unpicklable_{words}")
+
+    def write(self, data: Any) -> None:
+        """Count the pickler's output."""
+        self._bytes_left -= memoryview(data).nbytes
+        if self._bytes_left < 0:
+            raise ValueError("the annotation is too large")
+
+    def _reduce_loadable(self, value: Any) -> Any:
+        """Reduce a value, rejecting a class that cloudpickle may be unable to create again.
+
+        Cloudpickle creates a class with no attributes and no keywords, which fails for the model
+        of an ORM, for example.
+        """
+        reduced = self._reduce(value)
+        if isinstance(value, type) and type(reduced) is tuple:
+            if reduced[0] is self.pickling._make_skeleton_class:  # noqa: SLF001
+                if type(value).__module__.partition(".")[0] not in _KNOWN_METACLASSES:
+                    raise TypeError("its metaclass may need its attributes")
+                hook = super(value, value).__init_subclass__  # type: ignore[arg-type]
+                if hasattr(hook, "__func__"):
+                    signature_of(hook).bind()
+        return reduced
 
 
 def reduce_annotated(reduce: Callable[[Any], Any], value: Any) -> Any:
@@ -192,3 +295,113 @@ def reduce_validated_call(wrapper: Any) -> Any:
     if wrapper.__pydantic_complete__:
         slots.pop("config_wrapper", None)  # only needed for building, and cannot be unpickled
     return make, arguments, (attributes, slots)
+
+
+def reduce_definition(value: Any, trial: Trial) -> Any:
+    """Reduce one of the `KINDS`. Returns `NotImplemented` if it is installed."""
+    kind, module = type(value), value.__module__
+    if kind.__module__ not in ("typing", "typing_extensions"):
+        return NotImplemented
+    is_named = getattr(sys.modules.get(module), value.__name__, None) is value
+    if is_named and not is_user_module(module):
+        return NotImplemented
+    if kind is NewType:
+        return NewType, (value.__name__, None), vars(value)
+    if kind not in _STARS:
+        return _reduce_alias(value, trial)
+    # As for classes, a parameter that arrives twice must be one object.
+    track = trial.pickling._lookup_class_or_track  # noqa: SLF001
+    number = trial.pickling._get_or_create_tracker_id(value)  # noqa: SLF001
+    if module != "typing":  # it was created by a call, so its types already existed
+        return track, (number, _called(value))
+    source = _Source(value, trial)
+    made = source.result(f"type made[{source.declare(value)}] = None", "made")
+    parameter = Reduced(getitem, (Reduced(getattr, (made, "__type_params__")), 0))
+    return source.filled(track, (number, parameter))
+
+
+def _called(parameter: Any) -> Reduced:
+    """Return the call that creates a type parameter, such as `TypeVar("T", default=int)`."""
+    names = "bound", "default", "covariant", "contravariant", "infer_variance"
+    given = {name: getattr(parameter, f"__{name}__", None) for name in names}
+    options = {name: each for name, each in given.items() if each and name != "default"}
+    if parameter.has_default():
+        options["default"] = parameter.__default__
+    arguments = parameter.__name__, *getattr(parameter, "__constraints__", ())
+    module = {"__module__": parameter.__module__}
+    kind: Any = type(parameter)
+    return Reduced(partial(kind, **options), arguments, (None, module))
+
+
+def _reduce_alias(alias: Any, trial: Trial) -> Any:
+    name, parameters = alias.__name__, alias.__type_params__
+    if not all(each.__name__.isidentifier() for each in (alias, *parameters)):
+        return NotImplemented
+    source = _Source(alias, trial, parameters)
+    declared = f"[{', '.join(map(source.declare, parameters))}]" if parameters else ""
+    line = f"type {name}{declared} = {source.expression(_lazy_part(alias, 'value'))}"
+    return source.filled(getitem, ((source.result(line, name),), 0))
+
+
+def _lazy_part(owner: Any, name: str) -> Any:
+    """Return an attribute such as `__bound__`. Undefined names become a `ForwardRef`."""
+    try:
+        return getattr(owner, f"__{name}__", None)
+    except Exception:  # noqa: BLE001 - it evaluates the user's expression
+        return call_evaluate_function(getattr(owner, f"evaluate_{name}"), Format.FORWARDREF)
+
+
+class _Source:
+    """Builds the source of `owner`, which declares `parameters`.
+
+    Only the `type` statement and the generic syntax can create a definition that refers to itself,
+    so the pickle executes a line of source, which is the same on every Python. The line reads its
+    types lazily from `parts`, a list that the pickle fills afterward.
+    """
+
+    def __init__(self, owner: Any, trial: Trial, parameters: tuple[Any, ...] = ()) -> None:
+        self._owner = owner
+        self._trial = trial
+        self._parameters = parameters
+        self._types: list[Any] = []
+        self._parts: list[Any] = []  # empty until the definition is in the pickle's memo
+
+    def declare(self, parameter: Any) -> str:
+        """Return the declaration of a type parameter, such as `T: bound = default`."""
+        text = _STARS[type(parameter)] + str(parameter.__name__)
+        if type(parameter) is TypeVar:
+            if constraints := _lazy_part(parameter, "constraints"):
+                text += f": ({', '.join(map(self.expression, constraints))},)"
+            elif (bound := _lazy_part(parameter, "bound")) is not None:
+                text += f": {self.expression(bound)}"
+        if (default := _lazy_part(parameter, "default")) is not NoDefault:
+            text += f" = {self.expression(default)}"
+        return text
+
+    def expression(self, annotation: Any) -> str:
+        """Return an expression for a type, in terms of the newly declared parameters."""
+        if self._trial.is_running:
+            return "None"
+        holder = GenericAlias(tuple, (self._trial.sendable(resolved(annotation, self._owner)),))
+        if not any(each in self._parameters for each in holder.__parameters__):
+            return self._part(holder.__args__[0])
+        arguments = (
+            ("*" if type(each) is TypeVarTuple else "")
+            + (each.__name__ if each in self._parameters else self._part(each))
+            for each in holder.__parameters__
+        )
+        return f"{self._part(holder)}[{', '.join(arguments)},].__args__[0]"
+
+    def _part(self, value: Any) -> str:
+        self._types.append(value)
+        return f"{_PARTS}[{len(self._types) - 1}]"
+
+    def result(self, line: str, name: str) -> Reduced:
+        """Return a stand-in for the variable `name` after `line` has run."""
+        scope = {"__name__": self._owner.__module__, _PARTS: self._parts}
+        after = Reduced(getitem, ((Reduced(exec, (line, scope)), scope), 1))
+        return Reduced(getitem, (after, name))
+
+    def filled(self, make: Any, arguments: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Return a reduction whose state fills `parts`. `is_` serves to ignore that state."""
+        return make, arguments, Reduced(list.extend, (self._parts, self._types)), None, None, is_

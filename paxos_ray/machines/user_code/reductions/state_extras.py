@@ -63,9 +63,8 @@ class ExtrasReducer:
         Torch creates a new object for each tensor, which pickle then writes as a separate copy.
         """
         match arguments:
-            case make, type() as cls, tuple(
-                inner
-            ), attributes:  # a subclass, or one with attributes
+            # A subclass, or a tensor with attributes.
+            case make, type() as cls, tuple(inner), attributes:
                 return make, cls, self._shared(inner), attributes
         if not (arguments and sys.modules["torch"].is_storage(arguments[0])):
             return arguments
