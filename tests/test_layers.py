@@ -26,13 +26,11 @@ PUBLIC |= {"paxos_ray.http.waiting"}
 # A command's child process runs the same release.
 PUBLIC |= {"paxos_ray.own_release"}
 # The live page also shows what programs have no use for.
-PUBLIC |= {"paxos_ray.island.viewer", "paxos_ray.island.samples"}
+PUBLIC |= {"paxos_ray.island.viewer"}
 # The status words different releases as a renewal does.
 PUBLIC |= {"paxos_ray.island.releases"}
 # The commands word a kept feature level with their own options.
 PUBLIC |= {"paxos_ray.island.level_keeping"}
-# Only the live page records its actions as events.
-PUBLIC |= {"paxos_ray.island.page_events"}
 # Only commands change many runs at once, after a question.
 PUBLIC |= {"paxos_ray.island.bulk", "paxos_ray.machines.actors.schema.dependency_rows"}
 # Only the command compares a release with the current code.

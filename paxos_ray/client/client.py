@@ -24,7 +24,6 @@ from paxos_ray.client.flow_control import FlowControl, weigh
 from paxos_ray.client.home import IslandClient, IslandId, home, home_client
 from paxos_ray.client.interfaces import DISTANT_S, Caller, CallFailed, Link, ProcessEnded
 from paxos_ray.client.leader_calls import OPEN, Inquiry, LeaderCall, LeaderCalls
-from paxos_ray.client.level_gate import LevelGate
 from paxos_ray.client.read_batches import Consistency
 from paxos_ray.client.replica_reads import ReadAccess, ReplicaReads
 from paxos_ray.client.response import Response
@@ -58,6 +57,7 @@ from paxos_ray.wire.errors import (
     PaxosError,
     RayNotInitialised,
     TimedOut,
+    UpgradeNeeded,
 )
 from paxos_ray.wire.messages import ClientAnswer, ReplicaRoster, SessionOpened
 from paxos_ray.wire.requests import ReadLimits
@@ -88,8 +88,8 @@ class Client(IslandClient):
 
     Args:
         link: The connection to the island.
-        refuse_older: Passed for an island on Ray, which may run a different release. See
-            `LevelGate`.
+        refuse_older: Passed for an island on Ray. Raises `UpgradeNeeded` if its processes are too
+            old, and may block. See `_check_level`.
         subscriptions: Passed by an island embedded in this process, which closes the client when it
             stops.
         location: The real path of an embedded island's directory.
@@ -159,7 +159,8 @@ class Client(IslandClient):
         self.is_frozen = False
         """See `freeze`."""
         self._next_epoch = 0  # the first government after the next recovery
-        self._gate = refuse_older and LevelGate(refuse_older, self.close, self._dispatch)
+        self._refuse_older = refuse_older
+        self._is_asking_releases = False  # the client makes no calls in the meantime
         self._collected_for: ClientSession | None = None  # see `_end_with_task`
         self._task_reference: weakref.ref[Client] | None = None
         self._task: asyncio.Task[None] | None = None
@@ -512,7 +513,7 @@ class Client(IslandClient):
         self._dispatch()
         if self._closed is None:
             self.fetch_limits()
-            if self._gate is not None:  # the island is on Ray
+            if self._refuse_older is not None:  # the island is on Ray
                 self._loop.call_later(_LIMITS_RETRY_DELAY_S, self._retry_limits)
             await self.link.keep_line(self._on_relay_lost)
 
@@ -552,7 +553,7 @@ class Client(IslandClient):
         if self._closed is not None:
             self._end(self._closed)
             return
-        if self.is_frozen or (self._gate is not None and self._gate.is_asking):
+        if self.is_frozen or self._is_asking_releases:
             return
         calls, queries = self._calls, self._queries
         while queries:
@@ -647,8 +648,8 @@ class Client(IslandClient):
         Propagates decoding errors, and raises `TimedOut` if the response must not be used. The
         calls are then left unchanged.
         """
-        if self.level < OLDEST_SERVED and self._gate and not self._gate.admits(answer.level):
-            raise TimedOut(f"island {self.island!r} has not raised its feature level yet")
+        if self.level < OLDEST_SERVED:
+            self._check_level(answer.level)
         self.answered_at = real_time.monotonic()
         self.replica_reads.saw(answer.position)
         if answer.level > self.level:
@@ -665,6 +666,37 @@ class Client(IslandClient):
         if session is not self._calls.session and session is not None and session.has_lost_writes:
             log.warning("island %s: a recovery lost some of this process's writes", self.island)
             self._close_session(session)  # otherwise it would keep its locks until it expires
+
+    def _check_level(self, level: int) -> None:
+        """Raise `TimedOut` if a response comes from an island below `OLDEST_SERVED`.
+
+        Callers assume that all features up to that level are available. Every response from the
+        leader includes the island's level, and a client writes nothing until it receives the
+        response that opens its session. Checking the responses is therefore enough, and needs no
+        extra call. A lower level has two possible causes:
+
+        - The island was stored by an old release and has just been launched by a newer one. Its
+          coordinator is about to raise the level, so the client retries the call.
+        - The island's processes run an old release. The client is then closed with `UpgradeNeeded`.
+
+        Only the processes can tell these cases apart, so they are asked after every such response.
+        """
+        if level >= OLDEST_SERVED or self._refuse_older is None:
+            return
+        if not self._is_asking_releases:
+            self._is_asking_releases = True
+            spawn(self._ask_releases(self._refuse_older))
+        raise TimedOut(f"island {self.island!r} has not raised its feature level yet")
+
+    async def _ask_releases(self, refuse_older: Callable[[], None]) -> None:
+        try:
+            await in_thread(refuse_older)
+        except UpgradeNeeded as refusal:
+            self.close(refusal)
+        except Exception as error:  # noqa: BLE001 - retried after the next response
+            log.debug("the island's processes did not report their release: %s", error)
+        self._is_asking_releases = False
+        self._dispatch()
 
     def _check_session(self, epoch: int) -> None:
         """Check whether a recovery lost any of the session's writes.

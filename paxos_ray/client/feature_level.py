@@ -1,7 +1,7 @@
 """Blocks calls that need a feature level that some citizens do not support yet.
 
 Only levels above `OLDEST_SERVED` need this check, because a client never uses an island below that
-level. See `level_gate`.
+level. See `Client._check_level`.
 """
 
 import asyncio

@@ -119,7 +119,7 @@ class RayUpstream(Upstream):
 
     async def _check(self, channel: RayChannel) -> None:
         loop = asyncio.get_running_loop()
-        has_level = False  # clients assume `OLDEST_SERVED`. See `client.level_gate`
+        has_level = False  # clients assume `OLDEST_SERVED`. See `Client._check_level`
         progressed_at = loop.time()
         dismissed_at = -inf
         while True:

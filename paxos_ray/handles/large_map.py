@@ -9,8 +9,8 @@ from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.large_values import PATIENCE_S as PATIENCE_S
 from paxos_ray.client.large_values import CallDeadline, fetch, is_lost, is_stored, send
 from paxos_ray.client.live_iterator import limit_of
-from paxos_ray.handles.comparable import Comparable
 from paxos_ray.handles.idempotency import IdempotencyKey, takes_key
+from paxos_ray.handles.identified import Comparable
 from paxos_ray.handles.map import Map
 from paxos_ray.handles.objects import check_name
 from paxos_ray.handles.standard import scan_pages

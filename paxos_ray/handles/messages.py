@@ -9,7 +9,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.steps import DefaultLimit
-from paxos_ray.handles.comparable import Comparable
+from paxos_ray.handles.identified import Comparable
 from paxos_ray.machines.actors.calls import (
     ChangeMethod,
     Query,

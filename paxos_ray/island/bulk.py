@@ -151,17 +151,16 @@ class Bulk:
         self._actors = actors
         self._timeout_s = timeout_s
         self._client = actors._client  # noqa: SLF001 - a companion to the handle
+        self._ask = Blocking(self._client).reader(actors.name, timeout_s)
 
     def find(self, wanted: RunFilter) -> list[Listed]:
         """Return all matching runs, newest first. Raises `TimedOut`."""
-        waiter = Blocking(self._client)
-        ask = waiter.reader(self._actors.name, self._timeout_s)
         listed: list[Listed] = []
         before = maxsize
         with display("Searching", None) as show:
             while before:
                 found = parser_of(Found)(
-                    finish(ask(Store.find_runs, wanted.plain(), before, PAGE_ENTRIES, False))
+                    finish(self._ask(Store.find_runs, wanted.plain(), before, PAGE_ENTRIES, False))
                 )
                 runs = map(parser_of(RunRecord), RunsWithOutput(*fields_of(found.runs)).records)
                 listed += (
@@ -272,11 +271,10 @@ class Bulk:
 
     def _dependencies_of(self, runs: Sequence[Listed]) -> dict[int, RunDependencies]:
         """Return each run's dependencies, keyed by run number."""
-        ask = Blocking(self._client).reader(self._actors.name, self._timeout_s)
         found: list[Plain[RunDependencies]] = []
         for start in range(0, len(runs), _PAGE_RUNS):
             names = [(run.key, run.id) for run in runs[start : start + _PAGE_RUNS]]
-            found += finish(ask(Store.run_dependencies, names))
+            found += finish(self._ask(Store.run_dependencies, names))
         return {
             run.number: RunDependencies(*fields_of(each))
             for run, each in zip(runs, found, strict=True)

@@ -2,7 +2,6 @@
 
 import tempfile
 import time
-import warnings
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -36,7 +35,7 @@ from paxos_ray.wire.errors import (
     StorageError,
     TimedOut,
     UpgradeNeeded,
-    level_of_caller,
+    warn_caller,
 )
 from paxos_ray.wire.events import counted
 from paxos_ray.wire.reports import Node
@@ -54,8 +53,9 @@ def check_cluster(settings: Settings, target: TargetSize) -> None:
     check_size(target.citizens, settings)
     if target.autoscale is not None:
         check_autoscale(target.autoscale, settings, target.citizens)
-    if settings.record is not None:
-        _check_directory(settings.record, settings)
+    if (record := settings.record) is not None:
+        for address, reason in failing_nodes(_try, record, settings):
+            raise CannotRecord(f"{record} cannot be written on the node at {address}: {reason}")
     nodes = fitting_nodes(Needs.of_citizen(settings))
     voters = placement.at_launch(nodes, settings.seats(target.citizens))
     if target.citizens < 3:
@@ -63,9 +63,9 @@ def check_cluster(settings: Settings, target: TargetSize) -> None:
         text = (
             f"an island of {count}: one death can lose data or stop writes; launch at least three"
         )
-        warnings.warn(text, FewCitizens, stacklevel=level_of_caller())
+        warn_caller(FewCitizens(text))
     elif (len(nodes) > 1 or settings.label_selector) and not placement.survives_node_loss(voters):
-        warnings.warn(_describe_sharing(voters, nodes), SharedNodes, stacklevel=level_of_caller())
+        warn_caller(SharedNodes(_describe_sharing(voters, nodes)))
 
 
 def check_releases(client: Client, deadline: Deadline) -> None:
@@ -216,26 +216,16 @@ def check_storage_directories(
         )
         if 2 * sharing > len(usable):
             raise StorageError(storage, text)
-        warnings.warn(f"{storage}: {text}", SharedDisk, stacklevel=level_of_caller())
+        warn_caller(SharedDisk(f"{storage}: {text}"))
     if len(usable) == 1:
-        warnings.warn(
-            "all citizens store their files on the disk of one node: losing that disk loses the "
-            "island",
-            SharedDisk,
-            stacklevel=level_of_caller(),
-        )
+        text = "all citizens store their files on the disk of one node"
+        warn_caller(SharedDisk(f"{text}: losing that disk loses the island"))
     in_containers = sorted(
         {node.address for node, directory in usable.items() if directory.kind in CONTAINER}
     )
     if in_containers:
         text = f"{IN_CONTAINER}: {storage} on {', '.join(in_containers)}. Use a volume"
-        warnings.warn(text, NotStored, stacklevel=level_of_caller())
-
-
-def _check_directory(directory: str, settings: Settings) -> None:
-    """Raise `CannotRecord` if a node eligible for citizens cannot write to `directory`."""
-    for address, reason in failing_nodes(_try, directory, settings):
-        raise CannotRecord(f"{directory} cannot be written on the node at {address}: {reason}")
+        warn_caller(NotStored(text))
 
 
 def failing_nodes(

@@ -7,6 +7,7 @@ launches any that are missing. See `coordinator.membership.early_citizens`.
 import contextlib
 import uuid
 from concurrent.futures import Future
+from dataclasses import dataclass, field
 from typing import Any, cast
 
 import ray
@@ -38,25 +39,18 @@ DEPUTY_WAIT_S = 10.0
 """The longest that a launch waits for the deputy. The island works without one."""
 
 
+@dataclass
 class EarlyLaunch:
     """The early citizens of the new island `name`, whose cluster ID is `republic`."""
 
-    def __init__(
-        self,
-        name: str,
-        republic: str,
-        settings: Settings,
-        target: TargetSize,
-        credentials: Credentials,
-    ) -> None:
-        self._name = name
-        self._republic = republic
-        self._settings = settings
-        self._target = target
-        self._credentials = credentials
-        self._members: list[Member] = []
-        self._deputy: Any = None
-        self._founder_started: Future[Any] = Future()
+    name: str
+    republic: str
+    settings: Settings
+    target: TargetSize
+    credentials: Credentials
+    _members: list[Member] = field(init=False, default_factory=list)
+    _deputy: Any = field(init=False, default=None)
+    _founder_started: Future[Any] = field(init=False, default_factory=Future)
 
     def start(self, coordinator: str) -> None:
         """Create the actors without waiting for their processes to start.
@@ -80,16 +74,16 @@ class EarlyLaunch:
 
     def _start_deputy(self, homes: list[str]) -> None:
         """Start the deputy if there is a node for it besides the coordinator's, which is first."""
-        settings = self._settings
+        settings = self.settings
         needs = placement.Needs(settings.num_cpus, settings.label_selector)
-        eligible = needs.eligible(placement.order(nodes.living_nodes(), self._name))
+        eligible = needs.eligible(placement.order(nodes.living_nodes(), self.name))
         relays = [node for node in eligible if node.id == homes[0]]
         suitable = placement.for_deputy(
             eligible, homes, relays, homes[: settings.seats(len(homes))]
         )
         node = placement.choose(eligible, homes[:1], among=suitable)
         if node not in (None, homes[0]):
-            arguments = self._name, self._republic, settings, node, self._credentials
+            arguments = self.name, self.republic, settings, node, self.credentials
             with contextlib.suppress(RayError, ValueError):
                 self._deputy = appoint(*arguments)
 
@@ -112,30 +106,27 @@ class EarlyLaunch:
 
     def _citizen_nodes(self) -> list[str]:
         """Return each citizen's node, or an empty list to let the coordinator launch them."""
-        settings, citizens = self._settings, self._target.citizens
+        settings, citizens = self.settings, self.target.citizens
         # Only the coordinator tracks the capacity left after each launch and throttles large
         # launches.
         if settings.reserved_cpus or not 1 < citizens <= MAX_STARTING:
             return []
         needs = placement.Needs.of_citizen(settings)
-        eligible = needs.eligible(placement.order(nodes.living_nodes(), self._name))
+        eligible = needs.eligible(placement.order(nodes.living_nodes(), self.name))
         return placement.at_launch(eligible, settings.seats(citizens), citizens) if eligible else []
 
     def _launch(self, id: str, node: str) -> Member:
-        republic, settings = self._republic, self._settings
+        republic, settings = self.republic, self.settings
         cookie = republic if id == FOUNDER else uuid.uuid4().hex
         identity = Identity(id, republic, cookie, founder=id == FOUNDER)
         scheduling = nodes.options_for(placement.Needs.of_citizen(settings), node)
         return launch(
-            self._name, identity, settings, self._target, scheduling, None, self._credentials
+            self.name, identity, settings, self.target, scheduling, None, self.credentials
         )
 
 
 def await_deputy(client: Client, government: Government, launch_deadline: Deadline) -> None:
-    """If the citizens run on several nodes, wait until each deputy knows all voters.
-
-    Keeps `launch` from returning before the deputies are ready to take over.
-    """
+    """If the citizens run on several nodes, wait until each deputy is ready to take over."""
     if len({citizen.properties.get("node") for citizen in government.citizens.values()}) < 2:
         return
     deadline = Deadline(launch_deadline.left_s(at_most=DEPUTY_WAIT_S))
@@ -149,7 +140,7 @@ def await_deputy(client: Client, government: Government, launch_deadline: Deadli
         if (deputy := failover.deputies.get(awaited[0])) is not None:
             with contextlib.suppress(CallFailed, NotAdmitted):
                 report = deputy.request(ReportDeputy()).wait(deadline.left_s())
-                if set(government.parliament) <= set(report.citizens):
+                if set(government.parliament) <= set(report.citizens):  # it knows all voters
                     del awaited[0]
         if not awaited:
             return

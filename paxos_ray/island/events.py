@@ -26,10 +26,13 @@ def read_events(control: Control, deadline: Deadline, new: Rows = ()) -> tuple[I
     return from_rows(control.request(ReadEvents(new=new), deadline))
 
 
-def tell_coordinator(control: Control, event: IslandEvent) -> None:
-    """Add an event to a running island."""
-    with contextlib.suppress(CallFailed, PaxosError):
-        read_events(control, Deadline(TIMEOUT_S), to_rows([event]))
+def tell_coordinator(control: Control, event: IslandEvent, timeout_s: float = TIMEOUT_S) -> bool:
+    """Add an event to a running island, and return whether it confirmed that."""
+    try:
+        read_events(control, Deadline(timeout_s), to_rows([event]))
+    except CallFailed, PaxosError:
+        return False
+    return True
 
 
 def tell_citizens(members: Iterable[Member], events: Iterable[IslandEvent]) -> list[IslandEvent]:

@@ -88,7 +88,7 @@ def connected(address: str | None = None) -> AbstractContextManager[Cluster]:
     Raises:
         NoCluster: The connection failed.
     """
-    return _session(partial(_connect, address or os.environ.get("RAY_ADDRESS") or "auto"))
+    return _session(partial(stay_connected, address or os.environ.get("RAY_ADDRESS") or "auto"))
 
 
 def stay_connected(address: str, timeout_s: float | None = None) -> None:
@@ -114,12 +114,6 @@ def embedded() -> AbstractContextManager[Cluster]:
         NoCluster: Ray could not be started.
     """
     return _session(_start_ray)
-
-
-def _connect(address: str) -> None:
-    address = _without_query(address)
-    _check_address(address, None)
-    _init_ray(address)
 
 
 def _without_query(address: str) -> str:

@@ -3,7 +3,7 @@
 Otherwise, a program would send such an island requests that it does not understand. Asking every
 process for its release would slow down every client, and is rarely necessary: once an island's
 feature level reaches `OLDEST_SERVED`, it admits no older citizens. A client therefore checks only
-after a response with a lower level (see `client.level_gate`). Operations that add or replace
+after a response with a lower level (see `Client._check_level`). Operations that add or replace
 citizens check before they start.
 """
 

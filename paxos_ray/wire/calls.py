@@ -47,11 +47,8 @@ class Call[R](NamedTuple):
     arguments: tuple[Any, ...]
 
 
-class Route(NamedTuple):
-    """The function that serves a method. See `Method.route`."""
-
-    name: str
-    function: Callable[..., Any]
+type Route = tuple[str, Callable[..., Any]]
+"""A method's name and the function that serves it. See `Method.route`."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -81,7 +78,7 @@ class Method[**P, R]:
 
     def route(self, function: Callable[P, R | Awaitable[R]]) -> Route:
         """Pair this method with a function of the same signature, for `Routes`."""
-        return Route(self.name, function)
+        return self.name, function
 
 
 class Routes:

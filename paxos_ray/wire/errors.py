@@ -1,8 +1,8 @@
 """The errors and warnings that an island can raise."""
 
-import sys
+import os
+import warnings
 from collections.abc import Sequence
-from os import PathLike
 from typing import TYPE_CHECKING
 
 from paxos_ray.core.errors import InvalidArgument as InvalidArgument
@@ -177,7 +177,7 @@ class StorageError(IslandError, OSError):
         why: A description of the problem.
     """
 
-    def __init__(self, path: str | PathLike[str], why: str) -> None:
+    def __init__(self, path: str | os.PathLike[str], why: str) -> None:
         if isinstance(path, str):
             path, why = redact_url(path), redact_text(why, path)
         super().__init__(path, why)
@@ -398,13 +398,10 @@ class NotDeterministic(UserWarning):
     """
 
 
-def level_of_caller() -> int:
-    """Return the `stacklevel` that attributes the caller's warning to code outside this package."""
-    depth, frame = 1, sys._getframe(1)  # noqa: SLF001 - Python has no public name for it
-    own = __name__.partition(".")[0]
-    while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith(own):
-        depth, frame = depth + 1, frame.f_back
-    return depth
+def warn_caller(warning: Warning) -> None:
+    """Issue a warning, and attribute it to the nearest caller outside this package."""
+    package = os.path.dirname(os.path.dirname(__file__)) + os.sep
+    warnings.warn(warning, stacklevel=2, skip_file_prefixes=(package,))
 
 
 def error_line(error: BaseException, index: int = 0) -> str:

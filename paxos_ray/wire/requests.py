@@ -9,7 +9,7 @@ kind of actor receives all its requests through one method, its *entry*, and dis
 A request is sent as its name and a dict of the fields that differ from their defaults. Class and
 field names must therefore never change, but a later release can add a request, or a field with a
 default. An actor that receives an unknown request or field raises `UpgradeNeeded` and does nothing.
-Fields and responses must be plain values or types that have a tag in `tags`.
+Fields and responses must be plain values or types that have a tag in `fields`.
 
 Two kinds of calls keep dedicated methods: the per-round and per-operation calls, which must be fast
 and are sent over lines, and previously released calls that have only one meaning.

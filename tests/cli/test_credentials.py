@@ -46,8 +46,9 @@ def test_a_ray_address_with_a_password_is_rejected_without_being_shown(
 ) -> None:
     """The password would go to the name server, as a part of the host name."""
     monkeypatch.setattr(socket, "create_connection", lambda *_, **__: pytest.fail("looked up"))
+    monkeypatch.setattr(ray_cluster.ray, "is_initialized", lambda: False)
     with pytest.raises(paxos_ray.NoCluster, match="no user or password") as error:
-        ray_cluster._connect(address)
+        ray_cluster.stay_connected(address)
     assert "hunter2" not in str(error.value)
 
 

@@ -15,7 +15,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import Position
-from paxos_ray.island.samples import recent_samples
+from paxos_ray.island.viewer import recent_samples
 from paxos_ray.transport.ray_calls import names
 from paxos_ray.wire import calls
 from paxos_ray.wire.requests import ReportDeputy

@@ -13,7 +13,7 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.coordinator.maintenance import health_events
 from paxos_ray.durable import activity
 from paxos_ray.embedding import maintenance, reports
-from paxos_ray.island.samples import recent_samples
+from paxos_ray.island.viewer import recent_samples
 from paxos_ray.storage.disk import Disk
 from tests.durable import outside
 from tests.support.soon import SOON_S, await_status, until

@@ -88,7 +88,7 @@ def test_an_entry_from_before_the_level_is_applied_as_it_was(monkeypatch):
 def test_a_state_with_equal_keys_from_an_earlier_release_loads_whole(island, monkeypatch):
     topic = island.actors("topics", Topic, hosts=1)[1]
     with monkeypatch.context() as patch:
-        patch.setattr("paxos_ray.handles.comparable._compares_by_identity", lambda: True)
+        patch.setattr("paxos_ray.handles.identified._compares_by_identity", lambda: True)
         assert [topic.offer(island.map("a")) for _ in range(2)] == [1, 2]
     island.kill_hosts()
     assert topic.count() == 2

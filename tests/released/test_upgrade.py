@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 LEVEL_IN_USE = "[sold.value(), island._client.level][1]"
 PEER = "sys.modules['paxos_ray.transport.peer'].Peer"
-SAMPLES = "__import__('importlib').import_module('paxos_ray.island.samples').recent_samples(island)"
+SAMPLES = "__import__('importlib').import_module('paxos_ray.island.viewer').recent_samples(island)"
 
 HANDLES = {
     "island": "island",

@@ -32,7 +32,7 @@ from paxos_ray.wire import messages as wire
 from paxos_ray.wire.codec import MARK, VERSION, seal, unseal, write_version
 from paxos_ray.wire.environments import Environment, Origin
 from paxos_ray.wire.errors import WrongVersion
-from paxos_ray.wire.fields import BASELINE_VERSION
+from paxos_ray.wire.fields import BASELINE_VERSION, TAGS, class_of
 from paxos_ray.wire.messages import (
     CallResult,
     EventRequest,
@@ -45,7 +45,6 @@ from paxos_ray.wire.messages import (
 from paxos_ray.wire.reports import Identity, InitialState, IslandReport
 from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import NO_SECRET
-from paxos_ray.wire.tags import TAGS, class_of
 from tests.support import fake_cluster
 from tests.support.fake_cluster import FakeCluster, until, write
 from tests.support.soon import attempts

@@ -29,7 +29,7 @@ from paxos_ray.cli.options import TIMEOUT_S
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.server import Endpoints, Post
 from paxos_ray.cli.ui.sheets import parse_key
-from paxos_ray.island.page_events import record_page_action
+from paxos_ray.island.viewer import record_page_action
 
 if TYPE_CHECKING:
     from paxos_ray import Island, Run, RunStep

@@ -13,8 +13,7 @@ from paxos_ray.cli.ui.incidents import RECENT_S, is_embedded
 from paxos_ray.cli.ui.objects import ObjectList
 from paxos_ray.cli.ui.runs import PROGRESS_COLUMNS, progress_cells
 from paxos_ray.cli.ui.sheets import Cell, Table, actor_link, link, run_link
-from paxos_ray.island.samples import Sample, recent_samples
-from paxos_ray.island.viewer import RunFilter, Viewer
+from paxos_ray.island.viewer import RunFilter, Sample, Viewer, recent_samples
 
 if TYPE_CHECKING:
     from paxos_ray import ActorsStatus, Island, IslandEvent, IslandStatus

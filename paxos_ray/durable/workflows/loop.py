@@ -95,7 +95,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
     ) -> None:
         self.version = version
         self.has_equal_handles = version >= Version.EQUAL_HANDLES
-        """Read by `handles.comparable`."""
+        """Read by `handles.identified`."""
         self.now_ms = 0
         self.is_spinning = False
         """Whether the loop's tasks have exceeded `MAX_CALLBACKS`. Only `unwind` runs them again."""

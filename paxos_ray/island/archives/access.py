@@ -5,7 +5,6 @@ Only the node check requires Ray.
 
 import contextlib
 import uuid
-import warnings
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Literal
@@ -30,7 +29,13 @@ from paxos_ray.storage.locations import (
     write_bytes,
 )
 from paxos_ray.storage.paths import PathName, check_lasting, is_same, is_url
-from paxos_ray.wire.errors import InvalidArgument, NotStored, ShortRetention, StorageError
+from paxos_ray.wire.errors import (
+    InvalidArgument,
+    NotStored,
+    ShortRetention,
+    StorageError,
+    warn_caller,
+)
 from paxos_ray.wire.settings import KEEP_S, Settings
 from paxos_ray.wire.signing import root_of
 from paxos_ray.wire.urls import redact_url
@@ -87,7 +92,7 @@ def archive_of(archive: PathName | Literal[False] | None) -> str | None:
     url = url_of(archive, "archive").rstrip("/")
     check_lasting(url, "archive")
     if not is_url(url) and filesystem_of(url)[0] in CONTAINER:
-        warnings.warn(f"{IN_CONTAINER}: {url}. Use a volume or a URL", NotStored, stacklevel=3)
+        warn_caller(NotStored(f"{IN_CONTAINER}: {url}. Use a volume or a URL"))
     return url
 
 
@@ -105,13 +110,12 @@ def parse_retention(keep: object, has_archive: bool) -> float:
             "timedelta, such as timedelta(days=30)"
         )
     if has_archive and not isinstance(keep, timedelta) and keep_s < _DAY_S:
-        warnings.warn(
+        text = (
             f"keep={keep_s:g} means seconds, so the archive deletes all history older than "
             f"{keep_s:g} s: pass timedelta(days={keep_s:g}) if you meant days, or else "
-            f"timedelta(seconds={keep_s:g})",
-            ShortRetention,
-            stacklevel=3,
+            f"timedelta(seconds={keep_s:g})"
         )
+        warn_caller(ShortRetention(text))
     return keep_s
 
 
@@ -218,21 +222,20 @@ def _taken_over(url: str, island: str) -> StorageError:
     )
 
 
-def warn_of_held_takeover(settings: Settings, stacklevel: int = 1) -> None:
+def warn_of_held_takeover(settings: Settings) -> None:
     """Warn if a held copy is about to take over an archive that seems to be in use."""
     if settings.archive is None:
         return
     for folder in archive.folders(settings.archive)[-1:]:
         ages = [datetime.now(UTC) - span.until for span in archive.spans_in(folder)]
         if ages and min(ages) < _RECENTLY:
-            warnings.warn(
+            text = (
                 f"the held copy {settings.island!r} is taking over the archive "
                 f"{redact_url(settings.archive)}, which island {folder.island!r} wrote "
                 f"{max(0, min(ages).total_seconds()):.0f} s ago. That island may still be running, "
-                "and its writes will no longer be archived. To only look at the data, omit archive",
-                NotStored,
-                stacklevel=stacklevel + 1,
+                "and its writes will no longer be archived. To only look at the data, omit archive"
             )
+            warn_caller(NotStored(text))
 
 
 def check_archive(

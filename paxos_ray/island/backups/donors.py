@@ -9,18 +9,17 @@ from ray.exceptions import RayError, RayTaskError
 
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
 from paxos_ray.citizen.snapshots.erasures import await_erasures
-from paxos_ray.citizen.snapshots.rows import RowFetcher, await_pieces
+from paxos_ray.citizen.snapshots.rows import Frozen, RowFetcher, await_pieces
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.coordinator.relaying.members import Member, look_up
 from paxos_ray.core.position import Position
-from paxos_ray.island.backups.state_copy import ANSWER_TIMEOUT_S, Snapshot
+from paxos_ray.island.backups.state_copy import ANSWER_TIMEOUT_S
 from paxos_ray.island.control import RETRY_DELAY_S, Control
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.state_copy import CopyPart, CopyPosition
 from paxos_ray.transport.part_calls import PartCalls
 from paxos_ray.wire.errors import StorageError, TimedOut
-from paxos_ray.wire.large_values import by_content
 from paxos_ray.wire.reports import Holdings
 from paxos_ray.wire.requests import BeginSnapshot
 
@@ -29,7 +28,7 @@ FAILURES = (RayError,)
 
 
 class RayDonor:
-    """A `Donor` on Ray."""
+    """A `writing.Donor` on Ray."""
 
     def __init__(self, client: Client, member: Member, holdings: Holdings) -> None:
         self.id = member.id
@@ -45,18 +44,15 @@ class RayDonor:
         await_erasures(lambda request: donor.request(request).get(ANSWER_TIMEOUT_S))
         return self._fetcher.parts()
 
-    def snapshot(self, report_bytes: Callable[[int], None]) -> Snapshot:
-        """See `Donor.snapshot`."""
+    @property
+    def frozen(self) -> Frozen:
+        """See `Donor.frozen`."""
+        return self._fetcher.frozen
+
+    def pieces(self, report_bytes: Callable[[int], None]) -> Iterator[memoryview]:
+        """See `Donor.pieces`."""
         credentials = self._client.credentials.under(self.republic)
-
-        def pieces() -> Iterator[memoryview]:
-            return SnapshotReader(self._fetcher.pieces(report_bytes), credentials).pieces
-
-        return Snapshot(pieces, by_content(self._fetcher.frozen.references))
-
-    def rows_until(self) -> Position:
-        """See `Donor.rows_until`."""
-        return Position(*self._fetcher.frozen.position)
+        return SnapshotReader(self._fetcher.pieces(report_bytes), credentials).pieces
 
 
 def find_donor(

@@ -8,7 +8,6 @@ copies the values from the survivors to the new island.
 import sys
 import threading
 import time
-import warnings
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
@@ -39,7 +38,14 @@ from paxos_ray.storage.backups.value_files import (
     writing_value,
 )
 from paxos_ray.storage.locations import delete, names_in, store_timeout, write_bytes
-from paxos_ray.wire.errors import PaxosError, StorageError, TimedOut, ValuesMissing, error_line
+from paxos_ray.wire.errors import (
+    PaxosError,
+    StorageError,
+    TimedOut,
+    ValuesMissing,
+    error_line,
+    warn_caller,
+)
 from paxos_ray.wire.large_values import Content, JoinedValue, format_keys, split_key
 from paxos_ray.wire.urls import redact_url
 
@@ -195,7 +201,7 @@ def stored_values(
                 "them, pass accept_loss=True (--accept-loss)",
             )
         text = f"island {island!r} is restored without large values that {cause}"
-        warn_of_missing(text, missing, stacklevel=7)
+        warn_of_missing(text, missing)
     for content, keys in values.items():
         if (name := index.find(content)) is None:
             continue
@@ -248,13 +254,10 @@ def pass_values(name: str, first: Member, survivors: Sequence[Member]) -> None:
         raise TimedOut(f"island {name!r}: {reason}; try again") from None
 
 
-def warn_of_missing(text: str, keys: Sequence[str], stacklevel: int) -> None:
-    """Issue a `ValuesMissing` warning for these `REFERENCES_MAP` keys.
-
-    `stacklevel` is relative to the caller.
-    """
+def warn_of_missing(text: str, keys: Sequence[str]) -> None:
+    """Issue a `ValuesMissing` warning for these `REFERENCES_MAP` keys."""
     message = f"{text}: {format_keys(keys)}. Put them again, or delete their keys"
-    warnings.warn(ValuesMissing(message, tuple(map(split_key, keys))), stacklevel=stacklevel + 1)
+    warn_caller(ValuesMissing(message, tuple(map(split_key, keys))))
 
 
 def _read(folder: str, name: str, content: Content, keys: PrivateKeys) -> JoinedValue | None:

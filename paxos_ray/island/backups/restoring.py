@@ -8,7 +8,6 @@ replaces them.
 
 import contextlib
 import sys
-import warnings
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -41,6 +40,7 @@ from paxos_ray.wire.errors import (
     TimedOut,
     TimersPending,
     error_line,
+    warn_caller,
 )
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.reports import Holdings
@@ -101,6 +101,16 @@ def marked_unfinished(name: str, settings: Settings, shared: bool) -> Iterator[N
     run_on_nodes(mark_restore, directory, False)
 
 
+@contextlib.contextmanager
+def calling_first(name: str) -> Iterator[None]:
+    """Raise `TimedOut` if a call to the first citizen fails in the block."""
+    try:
+        yield
+    except CallFailed as error:
+        reason = error_line(error, -1)
+        raise TimedOut(f"island {name!r}: its first citizen died: {reason}") from None
+
+
 def send_values(
     name: str,
     first: Member,
@@ -111,61 +121,37 @@ def send_values(
 ) -> list[Content]:
     """Send the large values in `folder` to the first citizen and return those sent.
 
-    See `launch` for `hold` and `accept_loss`. Raises `StorageError` or `TimedOut`.
+    See `launch` for `hold` and `accept_loss`. Raises `StorageError` or `CallFailed`.
     """
+    _warn_of_pending(name, first.citizen.testify.remote(None).get(), hold)
+    _, contents, keys = first.citizen.lacking_values.remote(sys.maxsize).get()
+    lacking = {Content(*fields): own_keys for fields, own_keys in zip(contents, keys, strict=True)}
     sent = []
-    try:
-        _warn_of_pending(name, first.citizen.testify.remote(None).get(), hold)
-        _, contents, keys = first.citizen.lacking_values.remote(sys.maxsize).get()
-        lacking = {
-            Content(*fields): own_keys for fields, own_keys in zip(contents, keys, strict=True)
-        }
-        for value in stored_values(name, folder, lacking, private_keys, accept_loss):
-            for number, piece in enumerate(value.pieces()):
-                first.keep_piece(tuple(value.content), number, piece).get()
-            sent.append(value.content)
-    except CallFailed as error:
-        raise _first_ended(name, error) from None
+    for value in stored_values(name, folder, lacking, private_keys, accept_loss):
+        for number, piece in enumerate(value.pieces()):
+            first.keep_piece(tuple(value.content), number, piece).get()
+        sent.append(value.content)
     return sent
 
 
-def finish(name: str, first: Member) -> None:
-    """Ask the first citizen to persist its state. Raises `StorageError` or `TimedOut`."""
-    try:
-        first.citizen.finish_restore.remote().get()
-    except CallFailed as error:
-        raise _first_ended(name, error) from None
-
-
-def archive_state(name: str, first: Member, url: str, republic: str) -> None:
+def archive_state(first: Member, url: str, republic: str) -> None:
     """Ask the first citizen to start the archive at `url` with its state.
 
-    Call this before `finish`, so that an interrupted upload can be retried. Raises `TimedOut`.
+    Call this before `finish_restore`, so that an interrupted upload can be retried.
     """
-    try:
-        with suppress(StorageError):  # the island retries and raises an alarm
-            mark_unfinished(url, republic)
-            first.citizen.archive.remote().get()
-    except CallFailed as error:
-        raise _first_ended(name, error) from None
+    with suppress(StorageError):  # the island retries and raises an alarm
+        mark_unfinished(url, republic)
+        first.citizen.archive.remote().get()
 
 
-def check_room_for_others(name: str, first: Member, settings: Settings, citizens: int) -> None:
+def check_room_for_others(first: Member, settings: Settings, citizens: int) -> None:
     """Raise `ClusterTooSmall` unless every citizen has space for the first one's files.
 
-    Call this before `finish`, while the restore can still be rolled back. Raises `TimedOut`.
+    Call this before `finish_restore`, while the restore can still be rolled back.
     """
-    if settings.storage is None or citizens == 1:
-        return
-    try:
+    if settings.storage is not None and citizens > 1:
         report = first.citizen.request(ReportStatus()).get()
-    except CallFailed as error:
-        raise _first_ended(name, error) from None
-    check_room(settings, report.storage_bytes or 0, citizens - 1)
-
-
-def _first_ended(name: str, error: CallFailed) -> TimedOut:
-    return TimedOut(f"island {name!r}: its first citizen died: {error_line(error, -1)}")
+        check_room(settings, report.storage_bytes or 0, citizens - 1)
 
 
 def _warn_of_pending(name: str, holdings: Holdings, hold: bool | None) -> None:
@@ -176,14 +162,13 @@ def _warn_of_pending(name: str, holdings: Holdings, hold: bool | None) -> None:
     if hold is None and holdings.pending and not holdings.is_held:
         named = ", ".join(map(repr, holdings.pending[:_MAX_NAMED]))
         more = ", …" if len(holdings.pending) > _MAX_NAMED else ""
-        warnings.warn(
+        text = (
             f"the restored island {name!r} will fire the timers and deliver the messages pending "
             f"for {named}{more}, even if the original already did. Unfinished runs repeat their "
             "steps since the backup. To inspect past state without these effects, restore with "
-            "hold=True (--hold). hold=False (--no-hold) allows them without this warning",
-            TimersPending,
-            stacklevel=7,
+            "hold=True (--hold). hold=False (--no-hold) allows them without this warning"
         )
+        warn_caller(TimersPending(text))
 
 
 def kill_interrupted(name: str, credentials: Credentials) -> None:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
 from paxos_ray.citizen.snapshots.erasures import await_erasures
@@ -28,7 +28,7 @@ from paxos_ray.island.backups.large_values import (
     save_values,
     warn_of_missing,
 )
-from paxos_ray.island.backups.state_copy import Donor, Snapshot, with_rows
+from paxos_ray.island.backups.state_copy import with_rows
 from paxos_ray.island.control import Control
 from paxos_ray.island.events import tell_coordinator
 from paxos_ray.local.link import LocalLink
@@ -53,15 +53,31 @@ from paxos_ray.wire.urls import redact_url
 _POLL_INTERVAL_S = 0.005
 
 
+class Donor(Protocol):
+    """The citizen that supplies a backup's state. `applied` is its log position."""
+
+    id: str
+    republic: str
+    applied: Position
+
+    def parts(self) -> Iterator[CopyPart]:
+        """Yield the parts of the donor's state file, if it has one."""
+
+    @property
+    def frozen(self) -> Frozen:
+        """The snapshot that completes `parts`. Its position is valid only if there were parts."""
+
+    def pieces(self, report_bytes: Callable[[int], None]) -> Iterator[memoryview]:
+        """Wait for the pieces of that snapshot."""
+
+
 class LocalDonor:
-    """Copies an embedded island's state by calling its server.
+    """The `Donor` of an embedded island, which copies the state by calling its server.
 
     Pieces are plain bytes. A large snapshot is fetched while it is still being written.
-
-    The `Donor` of an embedded island.
     """
 
-    _frozen: Frozen
+    frozen: Frozen
 
     def __init__(self, client: Client, id: str, republic: str, applied: Position) -> None:
         self.id = id
@@ -77,27 +93,20 @@ class LocalDonor:
             part = part_of(answer["part"])
             pending = self._read_rows(part.after)  # prefetch while this part is compressed
             yield part
-        self._frozen = Frozen(*answer["snapshot"])
+        self.frozen = Frozen(*answer["snapshot"])
 
-    def snapshot(self, report_bytes: Callable[[int], None]) -> Snapshot:
-        """See `Donor.snapshot`."""
+    def pieces(self, report_bytes: Callable[[int], None]) -> Iterator[memoryview]:
+        """See `Donor.pieces`."""
 
         def fetch(key: int, first: int) -> list[Any] | None:
             return self._request(FetchStreamed(key=key, first=first))
 
-        def pieces() -> Iterator[memoryview]:
-            request = FetchSnapshot(number=self._frozen.number)
-            while isinstance(answer := self._request(request), int):
-                report_bytes(answer)
-                time.sleep(_POLL_INTERVAL_S)
-            credentials = self._client.credentials.under(self.republic)
-            return SnapshotReader(answer, credentials, fetch=fetch).pieces
-
-        return Snapshot(pieces, by_content(self._frozen.references))
-
-    def rows_until(self) -> Position:
-        """See `Donor.rows_until`."""
-        return Position(*self._frozen.position)
+        request = FetchSnapshot(number=self.frozen.number)
+        while isinstance(answer := self._request(request), int):
+            report_bytes(answer)
+            time.sleep(_POLL_INTERVAL_S)
+        credentials = self._client.credentials.under(self.republic)
+        return SnapshotReader(answer, credentials, fetch=fetch).pieces
 
     def _read_rows(self, position: CopyPosition) -> Future[RowsAnswer]:
         return self._send(ReadRows(position=(*position,), with_references=True, streamed=True))
@@ -160,7 +169,7 @@ def write_backup(
     tell_coordinator(Control(client), event)
     if lost:
         text = f"the backup {redact_url(url)} is missing large values that island {name!r} has lost"
-        warn_of_missing(text, lost, stacklevel=3)
+        warn_of_missing(text, lost)
     return replace(backup, lost_values=tuple(map(split_key, lost)))
 
 
@@ -228,9 +237,7 @@ def _encryption_for(client: Client, encrypt_to: object, deadline: Deadline) -> E
     recipients = parse_recipients(encrypt_to)
     if not recipients:
         recipients = Control(client).progress(deadline).settings.encrypt_to
-    if not recipients:
-        return None
-    return Encryption(recipients, new_naming_key())
+    return Encryption(recipients, new_naming_key()) if recipients else None
 
 
 def _write_files(
@@ -254,6 +261,9 @@ def _write_files(
             size += len(piece)
             report(f"{size / 1e6:,.0f} MB written")
 
+    def rows_until() -> Position:
+        return Position(*donor.frozen.position)
+
     origin = client.island, donor.republic, donor.applied
     sign = partial(client.credentials.under(donor.republic).sign, KIND.name)
     framing = Framing(encryption)
@@ -263,16 +273,15 @@ def _write_files(
     with ExitStack() as retention:
 
         def snapshot() -> Iterator[memoryview]:
-            begun = donor.snapshot(report_bytes)
-            values.update(begun.values)
+            values.update(by_content(donor.frozen.references))
             retention.enter_context(retained(client, values))
-            return reported(begun.pieces())
+            return reported(donor.pieces(report_bytes))
 
         if first_part is None:
             backup = save(path, url, origin, snapshot(), sign, framing=framing, values=values.keys)
         else:
             content = with_rows(chain([first_part], parts), snapshot, report)
-            backup = save(path, url, origin, content, sign, donor.rows_until, framing, values.keys)
+            backup = save(path, url, origin, content, sign, rows_until, framing, values.keys)
         replacement.reserve(values, report)
         lost = save_values(client, url, values, report, encryption)
         replacement.check_lock()

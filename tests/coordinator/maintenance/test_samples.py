@@ -15,7 +15,7 @@ from paxos_ray.coordinator.maintenance.samples import (
     Second,
 )
 from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
-from paxos_ray.island.samples import Sample, recent_samples
+from paxos_ray.island.viewer import Sample, recent_samples
 from paxos_ray.wire.messages import READ, WRITE
 from tests.cli.carts import Cart
 from tests.coordinator.relaying.queued_calls import add, within_a_loop
