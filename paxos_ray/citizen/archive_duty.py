@@ -2,35 +2,26 @@
 
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING
 
+from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.state import CitizenState
+from paxos_ray.citizen.value_archiver import ValueArchiver, values_put_by
 from paxos_ray.citizen.value_service import ValueService
 from paxos_ray.storage.archives.layout import LOG, archiving_citizen
+from paxos_ray.storage.archives.values import PieceSource
+from paxos_ray.storage.archives.writer import ArchiveWriter, FileOptions
 from paxos_ray.storage.backups.container import Container
 from paxos_ray.storage.backups.encryption import Encryption
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.settings import CITIZEN, Settings
 from paxos_ray.wire.signing import Credentials
 
-if TYPE_CHECKING:
-    from paxos_ray.citizen.archiver import Archiver
-    from paxos_ray.storage.archives.values import PieceSource
-    from paxos_ray.storage.archives.writer import ArchiveWriter, FileOptions
-
 _PIECE_TIMEOUT_S = 10.0  # for fetching a piece of a large value from another citizen
 
 
-def start_archiver(state: CitizenState, large_values: ValueService) -> Archiver | None:
-    """Start this citizen's archiver. Returns None if the island has no archive."""
+def start_archiver(url: str, state: CitizenState, large_values: ValueService) -> Archiver:
+    """Start this citizen's archiver for the archive at `url`."""
     settings, republic = state.settings, state.identity.republic
-    url = settings.archive
-    if url is None:
-        return None
-    from paxos_ray.citizen.archiver import Archiver
-    from paxos_ray.citizen.value_archiver import ValueArchiver, values_put_by
-    from paxos_ray.storage.archives.writer import FileOptions
-
     credentials = state.credentials.under(republic)
     other_voters = partial(_other_voters, state, credentials)
     encryption = None
@@ -74,7 +65,6 @@ def _create_writer(
     url: str, settings: Settings, republic: str, credentials: Credentials, options: FileOptions
 ) -> ArchiveWriter:
     """Create the island's archive writer. Its files are signed like backups."""
-    from paxos_ray.storage.archives.writer import ArchiveWriter
 
     def check(file: Container) -> None:
         credentials.verify_pieces(LOG, file.signature, file.signed_parts())

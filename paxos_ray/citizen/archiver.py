@@ -3,13 +3,13 @@
 import math
 import threading
 import time
-from collections.abc import Callable
+from bisect import bisect_left
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, closing, suppress
 from datetime import UTC, datetime, timedelta
 from itertools import takewhile
 from typing import Any
 
-from paxos_ray.citizen.apply_times import ApplyTimes
 from paxos_ray.citizen.background import Background
 from paxos_ray.citizen.snapshots.rows import RowSource
 from paxos_ray.citizen.state_file import OwnStateFile
@@ -64,6 +64,34 @@ _FIRST_RETRY_DELAY_S = 1.0
 _MAX_RETRY_DELAY_S = 30.0
 _FINISH_ATTEMPTS = 3
 _IDLE_BYTES = 200  # keep-alives and audits are smaller
+
+
+class ApplyTimes:
+    """Upper bounds on when the entries in a citizen's log tail were applied.
+
+    They let the archive date entries after an outage. An entry's stamp cannot be used for this
+    because log time does not advance while an island is stopped or busy. Sampling the position
+    keeps this work off the write path. Callers must hold the citizen's lock.
+    """
+
+    def __init__(self, replayed: Position) -> None:
+        self.replayed = replayed
+        """An earlier process applied the entries up to this position, at unknown times."""
+        self._positions = [replayed]
+        self._times = [datetime.now(UTC)]
+
+    def sample(self, applied_log: AppliedLog) -> None:
+        """Record the current position and drop samples that are no longer in the tail."""
+        applied = applied_log.replica.applied
+        if applied > self._positions[-1]:
+            dropped = bisect_left(self._positions, applied_log.tail.earliest)
+            del self._positions[:dropped], self._times[:dropped]
+            self._positions.append(applied)
+            self._times.append(datetime.now(UTC))
+
+    def of(self, entries: Iterable[Entry]) -> list[datetime]:
+        """Return, for each entry, the time of the first sample that includes it."""
+        return [self._times[bisect_left(self._positions, entry.position)] for entry in entries]
 
 
 class _StateWrite:

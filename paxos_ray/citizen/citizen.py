@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from paxos_ray.citizen.archive_duty import start_archiver
 from paxos_ray.citizen.catch_up import CATCHING_UP, CatchUp
 from paxos_ray.citizen.clock import WallClock
 from paxos_ray.citizen.event_copy import EventCopy
@@ -112,7 +111,7 @@ class Citizen:
     def _open(self, initial: InitialState | None) -> None:
         """Open the files and create the remaining components."""
         state = self.state
-        method_watchdog = watchdog()  # before the stored log is replayed
+        watchdog()  # start it before the stored log is replayed
         if state.surroundings.is_guest and state.state_file is not None:
             # Start the thread now for the final checkpoint, because Python cannot start threads
             # during exit.
@@ -123,25 +122,25 @@ class Citizen:
             self._disk = None if self.persistence is None else self.persistence.disk
             self._start(initial)
         self.snapshots = SnapshotTransfer(state, self.persistence, self._adopt)
-        self.catch_up = (
-            None if self._disk is None else CatchUp(state, self._disk.kept_log, self.receive)
-        )
-        self.large_values = ValueService(
-            state, None if self._disk is None else self._disk.file.path
-        )
+        disk = self._disk
+        file = None if disk is None else disk.file.path
+        self.catch_up = None if disk is None else CatchUp(state, disk.kept_log, self.receive)
+        self.large_values = ValueService(state, file)
         self.recovery = Recovery(state, self.persistence, initial)
         self.flush()
         self._clock.start()
-        self.archiver = start_archiver(state, self.large_values)
-        if self.archiver is not None:
+        if state.settings.archive is not None:
+            from paxos_ray.citizen.archive_duty import start_archiver
+
+            self.archiver = start_archiver(state.settings.archive, state, self.large_values)
             state.on_failure.append(self.archiver.give_up)
         self._freed_packs = FreedPacks(state, self.large_values.store, self._needs_state_before)
         self.pace = PaceMeter(
             self._lock,
-            MeanTime() if self._disk is None else self._disk.syncs,
+            MeanTime() if disk is None else disk.syncs,
             MeanTime() if state.state_file is None else state.state_file.reads,
         )
-        event_copy = EventCopy(None if self._disk is None else self._disk.file.path)
+        event_copy = EventCopy(file)
         if self.persistence is not None:
             self.scrubber = Scrubber(
                 state, self.persistence, self.archiver, self.large_values, event_copy
@@ -150,7 +149,6 @@ class Citizen:
             state,
             self.replica_queries,
             self._leader_reads,
-            method_watchdog,
             self.persistence,
             self.archiver,
             self._catch_up_progress,
@@ -591,7 +589,7 @@ class Citizen:
         """
         with self._lock:
             self.large_values.note_references()
-        self.snapshots.install(pieces)
+        self.snapshots.installer.install(pieces)
         return self._run_turn(owner, known, lambda: self._next_pulse(owner))
 
     def _needs_state_before(self, position: Position) -> bool:
@@ -650,11 +648,6 @@ class PendingPulses:
         key, taker = self._latest
         taken_at, pulse = self._pulses.get(key, (now, None))
         return pulse if taker != owner and now - taken_at >= ABANDONED_AFTER_MS else None
-
-    def get(self, key: str) -> Pulse | None:
-        """Return the pulse for `key`, or None if it was dropped."""
-        _, pulse = self._pulses.get(key, (0, None))
-        return pulse
 
     def pop(self, key: str) -> Pulse | None:
         """Remove and return the pulse for `key`. Returns None if it was dropped."""

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from paxos_ray.citizen.fork import start_in_fork
 from paxos_ray.citizen.state_file import OwnStateFile
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.replica.registry import DEPLOYED
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.values.digest import digest
@@ -35,13 +34,9 @@ class DigestMaker:
         kinds = replica.objects()
         objects = [replica.deployed(name) for name in kinds if kinds[name] == DEPLOYED]
         large = [deployed for deployed in objects if deployed.has_slow_digest]
-        # From this feature level on, digests of standard objects are computed in small steps, and
-        # most are already cached. Below it, a forked process computes all digests.
-        start = _start_in_fork if may_fork else _run_now
-        if replica.level < Feature.PAGED_STATE:
-            large = [deployed for deployed in large if deployed.process is not None]
-            self._rest = start(lambda: _digests(replica, large))
-        elif state_file is not None and replica.is_in_file:
+        self._rest: Callable[[], Digests]
+        # Digests of standard objects are computed in small steps, and most are already cached.
+        if state_file is not None and replica.is_in_file:
             steps = replica.digesting()
             self._rest = state_file.submit(lambda: _in_steps(steps, _FILE_PAUSE_RATIO)).result
         else:
@@ -49,6 +44,7 @@ class DigestMaker:
         local = [deployed for deployed in large if deployed.process is None]
         states: Callable[[], Mapping[str, bytes]] = dict
         if local:
+            start = _start_in_fork if may_fork else _run_now
             states = cache(start(partial(_state_digests, local)))
         self._large = [_LargeObjectDigest(deployed, states) for deployed in large]
 
@@ -124,14 +120,6 @@ def _run_now[T](work: Callable[[], T]) -> Callable[[], T]:
 
 def _state_digests(objects: Iterable[DeployedObject]) -> dict[str, bytes]:
     return {deployed.name: deployed.digest_state() for deployed in objects}
-
-
-def _digests(replica: Replica, large: Iterable[DeployedObject]) -> Digests:
-    """Digest all objects except those with their own process. Call this in a fork."""
-    began = time.process_time()
-    for deployed in large:
-        deployed.remember_digest(b"")  # a fork must not call the object's process
-    return Digests(replica.digests(), time.process_time() - began)
 
 
 def _in_steps(steps: Generator[None, None, dict[str, str]], pause_ratio: float) -> Digests:

@@ -53,9 +53,8 @@ _SPEEDUP_WHILE_FULL = 10
 class QuotaWatch:
     """Decides when the leader measures its state and records that the island is full.
 
-    Runs a `StateMeter` while the citizen is the leader.
-
-    `renew` starts a checkpoint in the background. Callers must hold the citizen's lock.
+    It runs a `StateMeter` while the citizen leads. `renew` starts a checkpoint in the background.
+    Callers must hold the citizen's lock.
     """
 
     def __init__(

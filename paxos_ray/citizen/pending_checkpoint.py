@@ -67,11 +67,8 @@ _NO_ROOM_PAUSE_S = 10.0
 class ChangedRows:
     """Decides when to flush rows to the state file and when entries must wait.
 
-    See the rule "bounded changes".
-
-    Measures a citizen's changes since its last checkpoint.
-
-    The caller must hold the citizen's lock.
+    It measures the changes since the last checkpoint. See the rule "bounded changes". The caller
+    must hold the citizen's lock.
     """
 
     def __init__(self, disk: Disk, cache_bytes: int) -> None:

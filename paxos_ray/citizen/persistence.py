@@ -18,9 +18,9 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from paxos_ray.citizen.pending_checkpoint import ChangedRows, PendingCheckpoint
-from paxos_ray.citizen.removal import Removal
 from paxos_ray.citizen.restart import Restart
 from paxos_ray.citizen.state import CitizenState
+from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.core import Position
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Outcome
@@ -86,8 +86,7 @@ class Persistence:
             raise
         assert state.state_file is not None
         self._state_file = state.state_file
-        self._removal = state.state_file.removal
-        on_failure = partial(_end_citizen, self._removal, state.end)
+        on_failure = partial(_end_citizen, self._state_file, state.end)
         self.disk = Disk(file, on_failure, state.absence_bytes, self.is_restart)
         state.on_failure.append(self.disk.halt)
         self._changed_rows = ChangedRows(self.disk, state.settings.limits.cache_bytes)
@@ -107,9 +106,8 @@ class Persistence:
 
     def resume(self) -> None:
         """Restore the replica and the Legislator from the file. Raises `StorageError`."""
-        resumed = Restart(self._state, self.disk, self.record, self._changed_rows).run()
-        self.altered = resumed.altered
-        self.was_synced = resumed.was_synced
+        restart = Restart(self._state, self.disk, self.record, self._changed_rows)
+        self.altered, self.was_synced = restart.run()
 
     # -- the log; the caller holds the citizen's lock -----------------------------------------
 
@@ -334,7 +332,7 @@ class Persistence:
             if self._state.has_ended:
                 return None
             if isinstance(error, OSError):
-                self._removal.await_kill()
+                self._state_file.await_kill()
             raise
 
     def _checkpoint(self, portable: bool = False) -> Position | None:
@@ -377,7 +375,7 @@ class Persistence:
         try:
             self.disk.file.check_ownership()
         except StorageError as error:
-            _end_citizen(self._removal, self._state.end, error)
+            _end_citizen(self._state_file, self._state.end, error)
 
     def close(self) -> None:
         """Stop the threads that use the files, then close the files.
@@ -394,7 +392,7 @@ class Persistence:
 
     def delete(self) -> None:
         """Delete the file of a citizen that left the island. No writes are possible afterward."""
-        self._removal.has_begun = True
+        self._state_file.is_removed = True
         self._state_file.maintain(None)
         delete_files(self.disk.file.path)
 
@@ -416,8 +414,8 @@ def _is_durable(outcome: Outcome, top: Position | None) -> bool:
     return outcome.position is None or (top is not None and outcome.position <= top)
 
 
-def _end_citizen(removal: Removal, end: Callable[[str], None], error: StorageError) -> None:
+def _end_citizen(file: OwnStateFile, end: Callable[[str], None], error: StorageError) -> None:
     """Stop a citizen that cannot write, since it could not keep its promises after a restart."""
-    removal.await_kill()
+    file.await_kill()
     log.critical("this citizen is stopping because it cannot write its file: %s", error)
     end(f"its file cannot be written: {error.why}")

@@ -13,7 +13,6 @@ from tempfile import TemporaryDirectory
 from paxos_ray.citizen.maintenance import new_replica
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
-from paxos_ray.citizen.snapshots.rows import rows_address_in
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.core import Entry, Position
@@ -126,10 +125,6 @@ def start_as_founder(state: CitizenState, initial: InitialState | None) -> None:
 
 def _restore(state: CitizenState, initial: InitialState) -> None:
     """Restore a survivor's snapshot and apply the entries that follow it."""
-    if rows_address_in(initial.snapshot) is not None:
-        raise StorageError(
-            "the state", "it is stored in state files: recover it with 0.13 or later"
-        )
     from paxos_ray.citizen.replay import explain_unusable_state, founder_error
 
     reader = SnapshotReader(initial.snapshot, state.credentials)

@@ -21,9 +21,7 @@ class ActingLease:
     """A voter's share of the lease that lets only one deputy act for a lost coordinator.
 
     Only efficiency depends on it, so it is kept in memory. Two acting deputies would each start a
-    replacement for every lost citizen.
-
-    Grants the lease to one deputy at a time. Thread-safe.
+    replacement for every lost citizen. Thread-safe.
     """
 
     def __init__(self) -> None:

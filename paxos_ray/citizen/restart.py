@@ -38,13 +38,6 @@ from paxos_ray.wire.settings import Settings
 _BATCH_WEIGHT = 2 << 20  # more than the weight of the entries in one pulse
 
 
-class Resumed(NamedTuple):
-    """The result of a restart. See `Persistence` for the fields."""
-
-    altered: str
-    was_synced: bool
-
-
 class _LoadedCheckpoint(NamedTuple):
     """The size of a checkpoint's state, and the checkpoint's entries after that state."""
 
@@ -64,14 +57,17 @@ class Restart:
         self._record = record
         self._changed_rows = changed_rows
 
-    def run(self) -> Resumed:
-        """Restore the replica and the Legislator. Raises `StorageError`."""
+    def run(self) -> tuple[str, bool]:
+        """Restore the replica and the Legislator. Raises `StorageError`.
+
+        Returns `Persistence.altered` and `Persistence.was_synced`.
+        """
         state, disk, file = self._state, self._disk, self._file
         file.check_structure()
         file.head()  # raises if the end of the log is missing
         owner = file.owner()
         has_state = file.has_state()
-        earlier = _settings_in(owner.about)
+        earlier = settings_in(owner.about)
         if earlier is not None and earlier.kept_level and state.surroundings.kept_level is None:
             state.settings = replace(state.settings, kept_level=earlier.kept_level)
         tail = self._place_of_tail(earlier) if has_state else 0
@@ -98,7 +94,7 @@ class Restart:
         )
         state.legislator.resume(state.clock.now(), kept)
         disk.resume(state.legislator, stored.reflected, state_bytes, replayed.weight)
-        return Resumed(replayed.altered, was_synced=earlier is not None and earlier.storage_sync)
+        return replayed.altered, earlier is not None and earlier.storage_sync
 
     def _place_of_tail(self, earlier: Settings | None) -> int:
         """Return the place in the file where the in-memory log starts, or 0 for the whole log.
@@ -171,10 +167,7 @@ class Restart:
             state_file.maintain(replica.stored)
 
 
-def _settings_in(about: bytes) -> Settings | None:
+def settings_in(about: bytes) -> Settings | None:
     """Return the settings from the citizen's last start, or None if they are corrupt."""
-    options = decode_options(about)
-    if options is None:
-        return None
-    settings, _target = options
+    settings, _target = decode_options(about) or (None, None)
     return settings

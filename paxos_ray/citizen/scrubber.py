@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from paxos_ray.citizen.event_copy import EventCopy
 from paxos_ray.citizen.persistence import Persistence
+from paxos_ray.citizen.restart import settings_in
 from paxos_ray.citizen.scrub_steps import Blocked, FileScrub, Superseded
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.value_service import ValueService
@@ -29,7 +30,6 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Batch, decode
 from paxos_ray.machines.stored.file import UnreadableState
 from paxos_ray.serving.applied_log import AppliedLog
-from paxos_ray.storage.file import decode_options
 from paxos_ray.storage.scrub_record import ScrubRecord, read_record, write_record
 from paxos_ray.system.logs import log
 from paxos_ray.wire.errors import PaxosError, StorageError
@@ -64,9 +64,8 @@ class ReplyWatch:
     A reply stays in the state until its caller confirms it, and it records only its actor's slot. A
     scrub is therefore complete only if it starts after all of that slot's earlier replies are gone.
 
-    Watches the stored replies in a newly loaded state.
-
-    Hold the citizen's lock to create it, but not to call its methods, which can raise `Blocked`.
+    Create one for each newly loaded state. Hold the citizen's lock for that, but not to call its
+    methods, which can raise `Blocked`.
     """
 
     def __init__(self, state: CitizenState, record: ScrubRecord) -> None:
@@ -281,11 +280,9 @@ class Scrubber:
         A CLI command opens the island without its archive, so it cannot tell what the archive is
         missing.
         """
-        options = decode_options(self._persistence.disk.owner().about)
-        if options is not None:
-            settings, _ = options
-            if settings.archive is not None:
-                raise Blocked("the archive still needs the log")
+        settings = settings_in(self._persistence.disk.owner().about)
+        if settings is not None and settings.archive is not None:
+            raise Blocked("the archive still needs the log")
 
     def _run(self) -> None:
         try:
@@ -414,10 +411,8 @@ class Scrubber:
 def with_earlier_release(record: ScrubRecord, log: AppliedLog, is_restart: bool) -> ScrubRecord:
     """Return `record` updated with anything an earlier release may have left behind.
 
-    Determines what needs scrubbing in a state that predates `Feature.SCRUB`.
-
-    Release 0.15 kept no record of its erasures, so the only evidence is the stored stream history
-    and the IDs of erased runs.
+    Before `Feature.SCRUB`, there was no record of erasures, so the only evidence is the stored
+    stream history and the IDs of erased runs.
 
     The state in `log` comes from this citizen's own files if `is_restart` is true, and from a donor
     otherwise.

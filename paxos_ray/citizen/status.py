@@ -51,7 +51,7 @@ class StuckMethod(NamedTuple):
 class Watchdog:
     """Detects and logs stuck methods of deployed objects.
 
-    Samples the methods that this process is running, so that calls avoid reading a clock.
+    It samples the methods that this process is running, so that calls avoid reading a clock.
     """
 
     def __init__(self) -> None:
@@ -105,7 +105,6 @@ class StatusReporter:
         state: CitizenState,
         replica_queries: ReplicaQueries,
         leader_reads: LeaderReads,
-        watchdog: Watchdog,
         persistence: Persistence | None,
         archiver: Archiver | None,
         catch_up: Callable[[], InstallProgress | None],
@@ -116,7 +115,7 @@ class StatusReporter:
         self._state = state
         self._replica_queries = replica_queries
         self._leader_reads = leader_reads
-        self._watchdog = watchdog
+        self._watchdog = watchdog()
         self._persistence = persistence
         self._archiver = archiver
         self._catch_up = catch_up

@@ -131,10 +131,8 @@ class FreedPacks:
     it: one that this citizen might restart from, one that a backup is copying, or one that starts
     an archive. Packs that this module misses expire like any other large value.
 
-    Deletes freed packs from `store`, in a thread that runs only while there are any.
-
-    `is_needed` is called with the citizen's lock held. It returns whether the citizen's file or the
-    archive still depends on the state before a position.
+    Its thread runs only while there are freed packs. `is_needed` is called with the lock held, and
+    returns whether the citizen's file or the archive still depends on the state before a position.
     """
 
     def __init__(

@@ -16,11 +16,15 @@ from collections.abc import Container, Hashable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
-from typing import Protocol
+from typing import TYPE_CHECKING
 from zlib import crc32
 
+from paxos_ray.storage.large_values import ValueFiles
 from paxos_ray.system.logs import log
 from paxos_ray.wire.large_values import Content, digest_of
+
+if TYPE_CHECKING:  # imports Ray
+    from paxos_ray.citizen.object_store import ObjectStore
 
 UNUSED_TIMEOUT_S = 60.0
 """A value is deleted after being neither referenced nor used for this many seconds."""
@@ -29,24 +33,6 @@ VERIFY_INTERVAL_S = 24 * 3_600.0
 """How often an apparently unchanged copy is reverified against its digest."""
 
 _UNREADABLE = (OSError, LookupError)
-
-
-class PieceStore(Protocol):
-    """Stores the pieces of large values. `ValueFiles` documents the methods."""
-
-    # ruff: noqa: D102
-    def ids(self) -> list[str]: ...
-    def version(self, id: str) -> Hashable | None: ...
-    def write(self, content: Content, number: int, piece: bytes) -> None: ...
-    def written(self, content: Content) -> Iterator[bytes]: ...
-    def complete(self, content: Content) -> None: ...
-    def abandon(self, id: str) -> None: ...
-    def stored(self, content: Content) -> Iterator[bytes]: ...
-    def read(self, content: Content, number: int) -> bytes: ...
-    def read_parts(self, content: Content, spans: Iterable[tuple[int, int]]) -> list[bytes]: ...
-    def use_spare(self, id: str) -> bool: ...
-    def make_private(self, content: Content) -> None: ...
-    def delete(self, id: str) -> None: ...
 
 
 @dataclass(slots=True, eq=False)
@@ -66,7 +52,7 @@ class _LocalCopy:
 class LargeValues:
     """One citizen's large values. Thread-safe."""
 
-    def __init__(self, pieces: PieceStore) -> None:
+    def __init__(self, pieces: ValueFiles | ObjectStore) -> None:
         self._pieces = pieces
         self._lock = threading.Lock()
         self._opened_at = time.monotonic()

@@ -191,11 +191,10 @@ class AppliedLog:
 
 
 def copy_history(log: AppliedLog, cut: Position = NOTHING) -> Iterator[Part]:
-    """Return the current history in parts.
+    """Return the current history in parts, as plain values.
 
-    Converts a citizen's recent entries and events to and from plain values.
-
-    These are stored with the state so that log streams and watches can resume after a restart.
+    The history is a citizen's recent entries and events. It is stored with the state so that log
+    streams and watches can resume after a restart.
 
     The caller must hold the citizen's lock for this call, but not while iterating. Up to position
     `cut`, anything that could contain an erased actor's data is omitted: all entries, and the

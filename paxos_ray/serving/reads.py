@@ -1,8 +1,7 @@
 """Serves reads: linearizable ones on the leader, and session and eventual ones on any citizen.
 
-Serves linearizable reads on the leader once a majority has confirmed its leadership.
-
-A read is served inline if it takes at most `TIME_SLICE_S`, and by a background thread otherwise.
+The leader serves a linearizable read once a majority has confirmed its leadership. It does so
+inline if that takes at most `TIME_SLICE_S`, and in a background thread otherwise.
 The thread holds the citizen's lock for only `TIME_SLICE_S` at a time and encodes the replies
 without it. The replies are delivered on the citizen's next turn. Each query sees a state at least
 as recent as the confirmation, so all reads are linearizable.
@@ -13,9 +12,9 @@ import time
 from collections.abc import Callable, Iterable, MutableMapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from queue import SimpleQueue
 from typing import Any, NamedTuple
 
+from paxos_ray.client.daemon_threads import DaemonThreads
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
@@ -109,8 +108,7 @@ class LeaderReads:
     ) -> None:
         self._state = state
         self._results = results
-        self._jobs: SimpleQueue[ReadJob | None] = SimpleQueue()
-        self._thread: threading.Thread | None = None
+        self._background = DaemonThreads(1, "answers")
         self.answered = 0  # the number of queries so far
 
     def read(self, call: RelayedCall, owner: str) -> CallResult:
@@ -127,21 +125,17 @@ class LeaderReads:
                 return self._result(job)
         except Exception as error:  # noqa: BLE001 - an invalid read must not harm others
             return self._refusal(call.number, error)
-        if self._thread is None:
-            thread = threading.Thread(target=self._run_jobs, name="answers", daemon=True)
-            try:
-                thread.start()
-            except RuntimeError:  # too many threads, or the program is exiting
-                while not job.advance(self._state.replica()):
-                    pass
-                return self._result(job)
-            self._thread = thread
-        self._jobs.put(job)
+        try:
+            self._background.submit(self._run_job, job)
+        except RuntimeError:  # too many threads, or the program is exiting
+            while not job.advance(self._state.replica()):
+                pass
+            return self._result(job)
         return CallResult(call.number, messages.WAITS, messages.ANSWER_PENDING)
 
     def close(self) -> None:
         """Stop the thread once it has finished its queued reads."""
-        self._jobs.put(None)
+        self._background.shutdown(wait=False)
 
     def _result(self, job: ReadJob) -> CallResult:
         answer = ClientAnswer(
@@ -159,15 +153,14 @@ class LeaderReads:
 
     # -- in the background --------------------------------------------------------------------
 
-    def _run_jobs(self) -> None:
-        while (job := self._jobs.get()) is not None:
-            if time.monotonic() - job.asked_at < messages.PENDING_ANSWER_TIMEOUT_S:
-                try:
-                    result = self._complete(job)
-                except Exception as error:  # noqa: BLE001 - later reads must still be answered
-                    result = self._refusal(job.number, error)
-                with self._state.lock:
-                    self._results.setdefault(job.owner, []).append(result)
+    def _run_job(self, job: ReadJob) -> None:
+        if time.monotonic() - job.asked_at < messages.PENDING_ANSWER_TIMEOUT_S:
+            try:
+                result = self._complete(job)
+            except Exception as error:  # noqa: BLE001 - the caller must get a response
+                result = self._refusal(job.number, error)
+            with self._state.lock:
+                self._results.setdefault(job.owner, []).append(result)
 
     def _complete(self, job: ReadJob) -> CallResult:
         finished = len(job.answers) == len(job.queries)

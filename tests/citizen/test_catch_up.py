@@ -212,7 +212,7 @@ def test_a_citizen_that_copies_rows_trims_its_log_in_memory_and_on_disk(
     top = entries[-1].position
     pair.b.receive(seal(replace(pair.gap, top=top, minimum=top, entries=entries, start=None)))
     assert report_of(pair.b).entries > 10
-    pair.b.citizen.snapshots._release_log()
+    pair.b.citizen.snapshots.installer._release_log()
     assert report_of(pair.b).entries == 1
     until(lambda: not pair.b.citizen.persistence.disk._has_garbage)
     pair.restart_b()

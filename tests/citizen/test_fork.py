@@ -6,6 +6,7 @@ import threading
 import time
 import warnings
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -14,6 +15,7 @@ from paxos_ray.citizen.maintenance import Maintenance
 from paxos_ray.core import Position
 from paxos_ray.core.log import NOTHING
 from paxos_ray.machines.errors import CannotSnapshot
+from paxos_ray.machines.replica.registry import DEPLOYED
 from paxos_ray.machines.replica.replica import Replica
 from tests.citizen.forks import children_of, no_thread
 
@@ -75,15 +77,14 @@ def test_a_failed_start_leaves_no_files_behind(monkeypatch: pytest.MonkeyPatch) 
 def test_a_citizen_that_cannot_compute_digests_reports_none(
     lacking: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if lacking == "process":
+    lock, replica, position = threading.Lock(), Replica(), Position(1, 1)
+    maintenance = Maintenance(lock)
+    if lacking == "process":  # only the digest of a large object needs one
         monkeypatch.setattr("os.fork", no_process)
+        monkeypatch.setattr(Replica, "objects", lambda _: {"large": DEPLOYED})
+        monkeypatch.setattr(Replica, "deployed", lambda *_: MagicMock(process=None))
     else:
         monkeypatch.setattr(threading.Thread, "start", no_thread)
-    maintenance, replica, position = (
-        Maintenance(lock := threading.Lock()),
-        Replica(),
-        Position(1, 1),
-    )
     with lock:
         maintenance.audit(replica, position)
         digests = maintenance.audited(position, position)

@@ -21,7 +21,6 @@ STILL_NEEDED = {
     ("citizen/archiver.py", "ARCHIVE_PARTS"),
     ("citizen/pending_checkpoint.py", "STATE_FILE"),
     ("citizen/clock.py", "RECORDED_RESTARTS"),
-    ("citizen/digests.py", "PAGED_STATE"),
     ("citizen/scrubber.py", "ERASURE"),
     ("citizen/scrubber.py", "SCRUB"),
     ("storage/backups/container.py", "FRAMED_BACKUPS"),

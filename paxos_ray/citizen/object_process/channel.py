@@ -11,7 +11,6 @@ from typing import Any
 _SIZE = Struct(">Q")
 _CHUNK_BYTES = 1 << 16
 _MAX_FILES = 4
-_INT_BYTES = array.array("i").itemsize
 
 
 class Channel:
@@ -39,19 +38,15 @@ class Channel:
         No files are returned if this process cannot open all of them. Raises `EOFError` or
         `OSError` on failure.
         """
-        ancillary_size = socket.CMSG_SPACE(_MAX_FILES * _INT_BYTES)
-        packed, ancillary, flags, _ = self._connection.recvmsg(_CHUNK_BYTES, ancillary_size)
+        packed, files, flags, _ = socket.recv_fds(self._connection, _CHUNK_BYTES, _MAX_FILES)
         packed = self._complete(packed, _SIZE.size)
         (size,) = _SIZE.unpack_from(packed)
         packed = self._complete(packed, _SIZE.size + size)
-        files = array.array("i")
-        for _, _, data in ancillary:
-            files.frombytes(data[: len(data) // _INT_BYTES * _INT_BYTES])
         while files and flags & socket.MSG_CTRUNC:
             os.close(files.pop())
         for file in files:
             os.set_inheritable(file, False)
-        return pickle.loads(memoryview(packed)[_SIZE.size :]), list(files)
+        return pickle.loads(memoryview(packed)[_SIZE.size :]), files
 
     def _complete(self, received: bytes, size: int) -> bytes:
         """Keep reading a partially received message until it has `size` bytes."""

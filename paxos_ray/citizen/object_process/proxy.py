@@ -2,8 +2,6 @@
 
 Loading, pickling, digesting and rolling back a large object are slow, and its methods can be too.
 In a separate process, they block only the citizen thread that is waiting for the result.
-
-Moves an object that has grown large from the citizen's process to a separate one.
 """
 
 import contextlib
@@ -210,16 +208,14 @@ class _ExitHandler:
 
 def _start(name: str, on_exit: _ExitHandler, owner: ProcessProxy) -> Channel:
     """Start the process and return a channel to it. Deleting `owner` stops the process."""
-    ours, theirs = socket.socketpair()
-    try:
+    with contextlib.ExitStack() as their_ends, contextlib.ExitStack() as our_ends:
+        ours, theirs = socket.socketpair()
+        our_ends.enter_context(ours)
+        their_ends.enter_context(theirs)
         alive, keep_alive = os.pipe()
-    except OSError:
-        ours.close()
-        theirs.close()
-        raise
-    limit = str(sys.getrecursionlimit())
-    files = theirs.fileno(), alive
-    try:
+        our_ends.callback(os.close, keep_alive)
+        their_ends.callback(os.close, alive)
+        files, limit = (theirs.fileno(), alive), str(sys.getrecursionlimit())
         with python_command(_PROGRAM, "-u") as (python, release_files):
             process = subprocess.Popen(
                 [*python, *map(str, files), limit, f"object {name}"],
@@ -228,13 +224,7 @@ def _start(name: str, on_exit: _ExitHandler, owner: ProcessProxy) -> Channel:
                 start_new_session=True,
                 env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
             )
-    except BaseException:
-        ours.close()
-        os.close(keep_alive)
-        raise
-    finally:
-        theirs.close()
-        os.close(alive)
+        our_ends.pop_all()  # they stay open once the process has started
     channel = Channel(ours)
     weakref.finalize(owner, _close, on_exit, channel, keep_alive)
     threading.Thread(

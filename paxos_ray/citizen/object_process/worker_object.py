@@ -58,8 +58,6 @@ class Savepoints:
     of the object's size.
 
     Only one process serves calls at a time. If it dies unexpectedly, its savepoint exits too.
-
-    This process's latest savepoint and the calls made since.
     """
 
     def __init__(self) -> None:

@@ -4,7 +4,7 @@ import threading
 from collections.abc import Callable, Sequence
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -35,9 +35,11 @@ class Setup:
         store = SimpleNamespace(get=lambda held, timeout: held, is_queue=lambda _: False)
         monkeypatch.setattr(chunks, "on_ray", store)
         monkeypatch.setattr(installer, "time", time_with(perf_counter=lambda: self.now))
-        self.installer = SnapshotInstaller(
-            self.lock, NO_SECRET, self._create_log, self._entries_after, self.taken.append
-        )
+        state: Any = Mock(lock=self.lock, credentials=NO_SECRET, state_file=None)
+        state.legislator.stateful = False
+        state.applied_log.for_installed_state = self._create_log
+        self.installer = SnapshotInstaller(state, None, self.taken.append)
+        monkeypatch.setattr(self.installer, "_committed_since", self._entries_after)
         self.installer.start = _at_once
 
     def load(self) -> None:
@@ -109,17 +111,13 @@ class RowCopy:
         self.part = part
         file: Any = SimpleNamespace(unfinished_copy=lambda: position, write_part=self._write)
         file.size_bytes = 0
-        file.draft = Mock(sender="")
+        file.draft, file.maintain = Mock(sender=""), Mock()
         monkeypatch.setattr(SnapshotInstaller, "_copy_pages", Mock())
         donor = SimpleNamespace(request=self._ask)
         monkeypatch.setattr(SnapshotInstaller, "_find_donor", lambda *_: ("donor", donor))
         monkeypatch.setattr(rows, "part_of", lambda _: part)
-        unused: Any = None
-        self.installer = SnapshotInstaller(
-            *(threading.Lock(), NO_SECRET, unused, unused, unused),
-            state_file=file,
-            release_log=lambda: self.steps.append("release"),
-        )
+        self.installer = SnapshotInstaller(MagicMock(state_file=file), Mock(), Mock())
+        monkeypatch.setattr(self.installer, "_release_log", lambda: self.steps.append("release"))
         self.installer.start = _at_once
 
     def attempt(self) -> int:

@@ -1,9 +1,9 @@
 """Joins that copy pages, between two real state files and without Ray."""
 
 import os
-import threading
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -18,7 +18,6 @@ from paxos_ray.storage.state_copy import CopyPosition, is_up_to_date
 from paxos_ray.storage.state_file import SqliteTransaction
 from paxos_ray.transport import part_calls
 from paxos_ray.wire.requests import ReadPages
-from paxos_ray.wire.signing import NO_SECRET
 
 
 def rows_of(file):
@@ -79,8 +78,8 @@ class Join:
 
     def run(self, donor="donor", expected=None):
         """Copy the file as a new process would, and check the copy."""
-        arguments = threading.Lock(), NO_SECRET, None, None, None
-        receiver = installer.SnapshotInstaller(*arguments, state_file=self.own)
+        receiver = installer.SnapshotInstaller(MagicMock(state_file=self.own), Mock(), Mock())
+        receiver._release_state_file = Mock()
         receiver._copy_rows(rows.RowsAddress("island", donor))
         self.own.check_copy()
         self.own.file.check_structure()
