@@ -205,13 +205,10 @@ class PaxosDurability(OverridableDurability):
         self._approval_timeout_s = _checked_timeout(approval_timeout_s)
 
     def for_agent(self, agent: AbstractAgent[Any, Any]) -> AbstractCapability[Any]:
-        if self.name or agent.name:
-            return self._bound_to(agent)
-        named = copy(self)
-        named.name = "agent"
-        return named.for_agent(agent)
-
-    def _bound_to(self, agent: AbstractAgent[Any, Any]) -> AbstractCapability[Any]:
+        if not (self.name or agent.name):
+            named = copy(self)
+            named.name = "agent"
+            return named.for_agent(agent)
         root = agent.root_capability
         # Inside a wrapper, Pydantic AI does not allow a second capability with a different
         # position.

@@ -65,37 +65,6 @@ ERRORS: Final[dict[int | str, dict[str, Any]]] = {
 """The `responses` of all routes."""
 
 
-def remove_title(arguments: Any) -> None:
-    """Remove the title from the schema of a method's arguments.
-
-    Client generators prefer the title, which a method in another group may share. Without it, they
-    use FastAPI's unique name for the type.
-    """
-    arguments.__pydantic_config__["json_schema_extra"] = lambda schema: schema.pop("title", None)
-
-
-class Names:
-    """Gives a router's routes unique names, from which applications can derive IDs."""
-
-    def __init__(self) -> None:
-        self._taken: set[str] = set()
-
-    def options(self, kind: str, name: str | None, verb: str) -> dict[str, Any]:
-        """Return the `add_api_route` options for the given action."""
-        title = f"{kind} {name}" if name else kind
-        words = f"get {name}" if name and verb == "GET" else title
-        first = re.sub(r"\W+", "_", words.replace("*", "any"))
-        numbered = (first if number == 1 else f"{first}_{number}" for number in count(1))
-        unique = next(each for each in numbered if each not in self._taken)
-        self._taken.add(unique)
-        return {
-            "name": unique,
-            "summary": title.replace("_", " ").title(),
-            # `Default` lets the application's own function take precedence.
-            "generate_unique_id_function": Default(partial(_default_id, title, verb)),
-        }
-
-
 def _default_id(title: str, verb: str, route: APIRoute) -> str:
     """Return an operation's default ID.
 
@@ -117,7 +86,7 @@ class Builder:
     ) -> None:
         self._api = api
         self._find_group = find_group
-        self._names = Names()
+        self._taken_names: set[str] = set()
         self._open_dependencies = OpenDependencies()
         self._room = GroupRoom()
         self._runs = runs
@@ -133,7 +102,10 @@ class Builder:
 
         `if_open` is the option for a workflow's starts.
         """
-        remove_title(signature.arguments)
+        # Client generators prefer a schema's title, which a method in another group may share.
+        # Without it, they use FastAPI's unique name for the type.
+        config = signature.arguments.__pydantic_config__
+        config["json_schema_extra"] = lambda schema: schema.pop("title", None)
         body = self._body(signature.arguments, _REQUIRED if signature.needs_body else {})
         add = partial(self._add, f"/{{key}}/{name}", name=name, description=signature.description)
         call = partial(Exchange.call, signature=signature)
@@ -281,9 +253,24 @@ class Builder:
                 endpoint,
                 methods=[verb],
                 openapi_extra={"parameters": self._described_parameters(path, kind)},
-                **self._names.options(kind, name, verb),
+                **self._naming(kind, name, verb),
                 **options,
             )
+
+    def _naming(self, kind: str, name: str | None, verb: str) -> dict[str, Any]:
+        """Return the `add_api_route` options for a unique name, from which IDs can be derived."""
+        title = f"{kind} {name}" if name else kind
+        words = f"get {name}" if name and verb == "GET" else title
+        first = re.sub(r"\W+", "_", words.replace("*", "any"))
+        numbered = (first if number == 1 else f"{first}_{number}" for number in count(1))
+        unique = next(each for each in numbered if each not in self._taken_names)
+        self._taken_names.add(unique)
+        return {
+            "name": unique,
+            "summary": title.replace("_", " ").title(),
+            # `Default` lets the application's own function take precedence.
+            "generate_unique_id_function": Default(partial(_default_id, title, verb)),
+        }
 
     def _described_parameters(self, path: str, kind: Kind) -> list[Mapping[str, Any]]:
         """Return OpenAPI descriptions for the parameters that FastAPI does not parse."""

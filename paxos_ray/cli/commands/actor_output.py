@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from paxos_ray.cli.commands.targets import key_json
 from paxos_ray.cli.commands.values import value_json
-from paxos_ray.cli.output.render import cell, print_table, table
+from paxos_ray.cli.output.render import cell, fields_json, print_table, table
 from paxos_ray.cli.output.status_table import runs_text, turn_json
 from paxos_ray.machines.values.reprs import last_exception
 
@@ -52,33 +52,23 @@ def inspection_json(found: ActorInspection) -> dict[str, Any]:
         **key_json(found.key),
         "class_name": found.class_name,
         "attributes": attributes and {str(name): value_json(v) for name, v in attributes.items()},
-        "state_bytes": found.state_bytes,
-        "buffer_bytes": found.buffer_bytes,
+        **fields_json(found, "state_bytes", "buffer_bytes"),
         "collections": {
-            name: {"kind": each.kind, "length": each.length, "size_bytes": each.size_bytes}
+            name: fields_json(each, "kind", "length", "size_bytes")
             for name, each in found.collections.items()
         },
         "host": found.host,
         "timers": [
             {
-                "name": timer.name,
-                "method": timer.method,
-                "due": timer.due and timer.due.isoformat(),
+                **fields_json(timer, "name", "method", "due"),
                 "every_s": timer.every and timer.every.total_seconds(),
-                "cron": timer.cron,
-                "zone": timer.zone,
-                "catch_up": timer.catch_up,
+                **fields_json(timer, "cron", "zone", "catch_up"),
                 "skipped": [time.isoformat() for time in timer.skipped],
             }
             for timer in found.timers
         ],
         "messages": [
-            {
-                **message_json(message),
-                "id": message.id,
-                "error": message.error,
-                "next_attempt": message.next_attempt and message.next_attempt.isoformat(),
-            }
+            {**message_json(message), **fields_json(message, "id", "error", "next_attempt")}
             for message in found.messages
         ],
         "running": found.running and turn_json(found.running),

@@ -52,9 +52,7 @@ def backup(
         written = island.backup(destination, timeout_s=timeout, encrypt_to=encrypt_to or None)
     url = paxos_ray.redact_url(written.url)
     if target.as_json:
-        print_json(
-            {**fields_json(written), "url": url, "written_at": written.written_at.isoformat()}
-        )
+        print_json({**fields_json(written), "url": url})
     else:
         say(f"The island {target.name} was written to {url}: {written.size:,} bytes.")
         if size := written.values_size:
@@ -109,14 +107,8 @@ def verify(
 
 
 def _spans_json(spans: Iterable[paxos_ray.ArchivedSpan]) -> list[dict[str, Any]]:
-    return [
-        {
-            **fields_json(span, "island", "republic", "first", "last"),
-            "since": span.since.isoformat(),
-            "until": span.until.isoformat(),
-        }
-        for span in spans
-    ]
+    names = "island", "republic", "first", "last", "since", "until"
+    return [fields_json(span, *names) for span in spans]
 
 
 def _spans_table(spans: Iterable[paxos_ray.ArchivedSpan]) -> Table:

@@ -29,9 +29,6 @@ _SEEDS = 1 << 32
 _DEFAULT_FAULTS = "kill,freeze,coordinator,scale"
 """The island faults that require no cluster setup."""
 
-Minutes = Annotated[
-    float, typer.Option("--minutes", min=0.05, metavar="MINUTES", help="How long to run.")
-]
 Faults = Annotated[
     str,
     typer.Option(
@@ -43,56 +40,51 @@ Faults = Annotated[
         "was started with RAY_testing_rpc_failure in its environment.",
     ),
 ]
-Seed = Annotated[
-    int | None,
-    number("--seed", "The same seed produces the same faults. Random by default.", least=0),
-]
-DriverCommand = Annotated[
-    str | None,
-    typer.Option(
-        "--driver",
-        metavar="COMMAND",
-        help="The program that partitions the network and kills nodes; see above.",
-    ),
-]
-Majority = Annotated[
-    bool,
-    typer.Option(
-        "--majority/--no-majority", help="Also freeze or partition a majority, temporarily."
-    ),
-]
-Clients = Annotated[int, number("--clients", "The number of client processes.")]
-Rate = Annotated[
-    float,
-    typer.Option(
-        "--rate", min=1, metavar="RATE", help="Counter calls per second, across all clients."
-    ),
-]
-HtmlFile = Annotated[
-    Path | None,
-    typer.Option(
-        "--html",
-        metavar="FILE",
-        parser=options.path("file"),
-        help="Also write an HTML report to this file.",
-    ),
-]
-ScheduleOnly = Annotated[
-    bool, typer.Option("--schedule", help="Print the planned faults without running anything.")
-]
 
 
 def chaos(
     name: IslandName,
-    minutes: Minutes = 3.0,
+    minutes: Annotated[
+        float, typer.Option("--minutes", min=0.05, metavar="MINUTES", help="How long to run.")
+    ] = 3.0,
     faults: Faults = _DEFAULT_FAULTS,
-    seed: Seed = None,
-    driver: DriverCommand = None,
-    majority: Majority = False,
-    clients: Clients = 4,
-    rate: Rate = 200.0,
-    html: HtmlFile = None,
-    schedule: ScheduleOnly = False,
+    seed: Annotated[
+        int | None,
+        number("--seed", "The same seed produces the same faults. Random by default.", least=0),
+    ] = None,
+    driver: Annotated[
+        str | None,
+        typer.Option(
+            "--driver",
+            metavar="COMMAND",
+            help="The program that partitions the network and kills nodes; see above.",
+        ),
+    ] = None,
+    majority: Annotated[
+        bool,
+        typer.Option(
+            "--majority/--no-majority", help="Also freeze or partition a majority, temporarily."
+        ),
+    ] = False,
+    clients: Annotated[int, number("--clients", "The number of client processes.")] = 4,
+    rate: Annotated[
+        float,
+        typer.Option(
+            "--rate", min=1, metavar="RATE", help="Counter calls per second, across all clients."
+        ),
+    ] = 200.0,
+    html: Annotated[
+        Path | None,
+        typer.Option(
+            "--html",
+            metavar="FILE",
+            parser=options.path("file"),
+            help="Also write an HTML report to this file.",
+        ),
+    ] = None,
+    schedule: Annotated[
+        bool, typer.Option("--schedule", help="Print the planned faults without running anything.")
+    ] = False,
     address: ClusterAddress = None,
     as_json: Json = False,
 ) -> None:

@@ -399,10 +399,9 @@ def _run_until_interrupted(launched: IslandStatus, address: str) -> None:
 def wait_until_safe(island: Island, timeout_s: float, digests: bool) -> IslandStatus:
     """Return the first safe status, printing each new reason to wait. Raises `CommandError`.
 
-    `status --wait-safe`: waits until an island can lose any one node.
-
-    Health does not answer that question. A healthy island can have two of three voters on one node,
-    and a degraded one may only have an alarm about its actors.
+    Safe means that the island can lose any one node. Health does not show this: a healthy island
+    can have two of three voters on one node, and a degraded one may only have an alarm about its
+    actors.
     """
     deadline, last_reason = time.monotonic() + timeout_s, None
     while True:

@@ -168,7 +168,7 @@ def version_text(run: RunStatus) -> str:
 def status_json(run: RunStatus) -> dict[str, Any]:
     """Convert a run's status to a JSON object."""
     output = None if run.latest_output is None else value_json(run.latest_output)
-    return {**_fields(run), **key_json(run.key), "latest_output": output}
+    return {**fields_json(run), **key_json(run.key), "latest_output": output}
 
 
 def totals_row(totals: StepTotals) -> list[str]:
@@ -315,7 +315,7 @@ def history_json(history: RunHistory) -> dict[str, Any]:
     steps = [
         {
             **fields_json(step, "id", "name", "label", "state", "is_waiting"),
-            "attempts": list(map(_fields, step.attempts)),
+            "attempts": list(map(fields_json, step.attempts)),
             "result": value_json(step.result) if step.state == "completed" else None,
         }
         for step in history.steps
@@ -326,7 +326,7 @@ def history_json(history: RunHistory) -> dict[str, Any]:
         "result": value_json(history.result) if history.status.state == "completed" else None,
         "summary": list(map(_totals_json, totals_by_name(history.steps))),
         "steps": steps,
-        "events": [{**_fields(each), **value_json(each.value)} for each in history.events],
+        "events": [{**fields_json(each), **value_json(each.value)} for each in history.events],
     }
 
 
@@ -334,13 +334,6 @@ def _totals_json(totals: StepTotals) -> dict[str, Any]:
     time = totals.typical_time
     counts = fields_json(totals, "name", "done", "running", "waiting", "failed", "cancelled")
     return {**counts, "typical_time_s": None if time is None else time.total_seconds()}
-
-
-def _fields(part: object) -> dict[str, Any]:
-    return {
-        name: value.isoformat() if isinstance(value, datetime) else value
-        for name, value in fields_json(part).items()
-    }
 
 
 def family_of(run: Run[Any], is_whole: bool) -> Family:

@@ -200,8 +200,7 @@ def follow(
             say("No program is running the island. The run will resume when one starts.")
         for each in run.follow(after, timeout_s=timeout):
             if as_json:
-                fields = {"offset": each.offset, "step": each.step, "is_reset": each.is_reset}
-                fields |= {"dropped": each.dropped, "keep": each.keep}
+                fields = fields_json(each, "offset", "step", "is_reset", "dropped", "keep")
                 print_row(to_json({**fields, **value_json(each.value)}))
             elif each.is_reset:
                 say(f"The step {each.step} restarted, so its earlier output is no longer valid.")

@@ -198,14 +198,17 @@ def _write(text: str) -> None:
 
 
 def fields_json(part: Any, *names: str) -> dict[str, Any]:
-    """Return a dataclass's or named tuple's fields, with positions as strings.
+    """Return a dataclass's or named tuple's fields, with positions and times as strings.
 
     `names` selects the fields and defaults to all of them.
     """
-    fields = {name: getattr(part, name) for name in names or type(part).__annotations__}
-    return {
-        name: str(value) if isinstance(value, Position) else value for name, value in fields.items()
-    }
+    return {name: _field_json(getattr(part, name)) for name in names or type(part).__annotations__}
+
+
+def _field_json(value: object) -> object:
+    if isinstance(value, datetime):
+        return value.isoformat()
+    return str(value) if isinstance(value, Position) else value
 
 
 def government_json(government: Government) -> dict[str, Any]:

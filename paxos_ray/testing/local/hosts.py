@@ -259,9 +259,7 @@ def _runs(attempt: Attempt) -> bool:
 
 
 def wait_for_runs(client: Client, attempts: Sequence[Attempt], hosts: Sequence[Client]) -> bool:
-    """Return whether all the attempts are blocked on other runs.
-
-    Detects steps that only wait for other runs and so need time to advance.
+    """Return whether all the attempts are blocked on other runs, and so need time to advance.
 
     Each must be waiting for a reply or for actors occupied by runs, and no result may be in flight
     to any of the `hosts` clients.

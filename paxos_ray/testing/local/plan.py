@@ -65,9 +65,7 @@ class AgentVariables:
     """Propagates a test's `agent.override` and `capture_run_messages` to its hosts.
 
     Pydantic AI keeps both in context variables. No other variables are propagated: a real host does
-    not inherit its caller's, and tests should reflect that.
-
-    The agent context variables for one island's hosts. Thread-safe.
+    not inherit its caller's, and tests should reflect that. Thread-safe.
 
     A call or run start inherits its caller's variables, and a run keeps them until it finishes.
     Messages, timers and retries use the variables from the test's most recent use of the island.
