@@ -9,14 +9,15 @@ from contextlib import contextmanager
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal, override
 
 from paxos_ray.client.live_iterator import LONG_S, seconds_of
 from paxos_ray.client.progress import display
 from paxos_ray.client.steps import DefaultLimit
 from paxos_ray.core.position import Position
+from paxos_ray.durable.actors import Actors
+from paxos_ray.durable.runtime.workers import is_ray_connected
 from paxos_ray.embedding import folder, opening
-from paxos_ray.embedding.found_island import island_for_stored_code
 from paxos_ray.embedding.island import EmbeddedIsland
 from paxos_ray.embedding.ownership import DefaultDeadline
 from paxos_ray.embedding.program import stop_with_program
@@ -24,9 +25,11 @@ from paxos_ray.embedding.running import RunningIsland
 from paxos_ray.embedding.unfit_processes import reject_gevent
 from paxos_ray.handles.island_objects import check_quota_bytes
 from paxos_ray.island.archives.access import archive_of, parse_restore_options, parse_retention
-from paxos_ray.island.island import Island, embedded_islands
+from paxos_ray.island.island import Island, attach_on_ray, embedded_islands
 from paxos_ray.island.names import check_name, directory_of
 from paxos_ray.island.stored_launch import Omitted, parse_create
+from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.user_code.applications import is_importing_stored_version, refuse_in_import
 from paxos_ray.machines.values.checks import Duration, flag, milliseconds, seconds
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.backups.encryption import (
@@ -194,7 +197,7 @@ def embed(
     """
     name = check_name(name)
     reject_gevent("embed")
-    if (found := island_for_stored_code(name, secret)) is not None:
+    if (found := _island_for_stored_code(name, secret)) is not None:
         return found
     if (directory := directory_of(storage, name, "storage")) is None:
         raise InvalidArgument("storage must be a folder: for tests, use paxos_ray.testing.island")
@@ -272,6 +275,57 @@ def embed(
     if quota_bytes is not None:
         island.set_quota(quota_bytes)
     return island
+
+
+def _island_for_stored_code(name: str, secret: str | bytes | None) -> Island | None:
+    """Return the running island if this thread is importing stored files, or None.
+
+    Stored files, such as a pinned run's, may call `embed` at module level and can no longer be
+    edited. However, their island is already running, possibly on Ray by now. The folder they name
+    may be temporary or, if the island is a copy, may belong to the original.
+
+    Raises `InvalidClass` or any error that `attach` raises.
+    """
+    try:
+        refuse_in_import("embed")
+    except InvalidClass:
+        if not _is_used_on_ray(name):
+            raise
+    else:
+        if not is_importing_stored_version():
+            return None
+        if name in embedded_islands:
+            return embedded_islands[name](secret)
+        if not _is_used_on_ray(name):
+            raise InvalidClass(
+                f"this version of the application embeds the island {name!r} when it is imported, "
+                "but stored code cannot start an island. Run it in a process that has embedded "
+                "the island, or its copy, under that name"
+            )
+    embedded = embedded_islands.get(name)
+    island = embedded(secret) if embedded else attach_on_ray(name, credentials_of(name, secret))
+    return _IslandOnRay(name, island._client)
+
+
+def _is_used_on_ray(name: str) -> bool:
+    """Return whether this process received the files from an island on Ray.
+
+    An embedded island's task did not, and must not mistake an island with the same name on its
+    cluster for its own.
+    """
+    if not is_ray_connected():
+        return False
+    from paxos_ray.transport.registry import has_client
+
+    return has_client(name)
+
+
+class _IslandOnRay(Island):
+    """A handle whose `actors` only looks up groups, even if it is passed a class."""
+
+    @override
+    def actors(self, name: str, cls: Any = None, **options: Any) -> Actors[Any]:
+        return super().actors(name)
 
 
 def _still_running(name: str, limit_s: float) -> EmbeddedIsland | None:

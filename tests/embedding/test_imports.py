@@ -45,7 +45,7 @@ class Program(NamedTuple):
 
 
 PROGRAMS = {
-    "definition": Program("from paxos_ray import workflow, step", 150, "client.client"),
+    "definition": Program("from paxos_ray import workflow, step", 135, "client.client"),
     "call": Program(CALL, 685, "durable.workflows.execution durable.workflows.run"),
     "run": Program(RUN, 745),
 }
