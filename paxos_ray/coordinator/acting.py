@@ -21,9 +21,8 @@ from paxos_ray.coordinator.relay import Relay
 from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED
 from paxos_ray.coordinator.survey import progress_of, survey
 from paxos_ray.retry import spawn
-from paxos_ray.wire import calls, messages, requests
+from paxos_ray.wire import calls, requests
 from paxos_ray.wire.calls import Call, Routes
-from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.events import LOST_COORDINATOR, Rows, from_rows, to_rows
 from paxos_ray.wire.reports import IslandReport, Progress, RayAddress, confirmed_progress
 from paxos_ray.wire.settings import DEPUTY, SECOND_DEPUTY
@@ -132,7 +131,7 @@ class ActingCoordinator:
         router, answer = self._router, None
         while answer is None:
             with contextlib.suppress(*UNANSWERED):
-                answer = unseal(await router.ask(messages.READ, seal([])))
+                answer = await router.confirm()
                 router.level = max(router.level, answer.level)
             await asyncio.sleep(STANDBY_DELAY_S)
         await self._deputies.keep(name)

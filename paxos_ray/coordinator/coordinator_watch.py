@@ -71,13 +71,11 @@ class CoordinatorWatch:
         """The latest briefing."""
         self.must_notice_end: Callable[[], bool] = lambda: False
         """Returns whether `listen` must return within milliseconds of the coordinator's end."""
-        self.on_response: Callable[[], None] = lambda: None
-        """Called whenever the coordinator responds, even if its release sends no briefings."""
         self._island = island
         self._credentials = credentials
         self._ask_voters = ask_voters
         self._on_briefing = on_briefing
-        self._heard = asyncio.Event()  # set by any sign of life
+        self._heard = asyncio.Event()  # set by each briefing
         self._heard_at = -math.inf
         self._has_ended = False
         self._is_starting = False  # whether Ray is still creating the island's first coordinator
@@ -110,7 +108,8 @@ class CoordinatorWatch:
             self._coordinator = Peer(actor, self._credentials)
         self.briefing = await self._coordinator.request(BriefDeputy(news=self.briefing["news"]))
         self._is_starting = False
-        self._on_heard()
+        self._heard_at = asyncio.get_running_loop().time()
+        self._heard.set()
         self._on_briefing(self.briefing)
         if self.briefing["node"] != self._node:
             self._locate(self.briefing["node"])
@@ -141,11 +140,6 @@ class CoordinatorWatch:
     @property
     def _is_silent(self) -> bool:
         return asyncio.get_running_loop().time() - self._heard_at > SILENCE_S
-
-    def _on_heard(self) -> None:
-        self._heard_at = asyncio.get_running_loop().time()
-        self._heard.set()
-        self.on_response()
 
     async def await_loss(self) -> dict[str, RayAddress]:
         """Wait until the coordinator is lost. Returns the hosts that have just ignored a probe."""

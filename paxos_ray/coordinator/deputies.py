@@ -17,7 +17,6 @@ from typing import Any
 import ray
 from ray.exceptions import ActorDiedError, RayError
 
-from paxos_ray.coordinator.deposed import exit_if_deposed
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.distance import PlacedDeputy
 from paxos_ray.coordinator.membership.launches import RateLimit
@@ -27,6 +26,7 @@ from paxos_ray.coordinator.membership.placement import Needs, Suitable, needs_se
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.retry import Deadline
 from paxos_ray.system.logs import log
+from paxos_ray.transport.lookup import exit_if_deposed
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.probes import choose_responsive, measure_port, raylet_address
 from paxos_ray.transport.ray_internals import actor_record

@@ -21,7 +21,6 @@ from ray.exceptions import ActorUnavailableError, RayError
 
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.coordinator.coordinator_watch import SILENCE_S, CoordinatorWatch
-from paxos_ray.coordinator.deposed import exit_if_deposed
 from paxos_ray.coordinator.relay import Relay
 from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED
 from paxos_ray.coordinator.relaying.witnesses import Verdict, ask_witnesses, claim_lease
@@ -29,6 +28,7 @@ from paxos_ray.coordinator.survey import progress_of
 from paxos_ray.retry import spawn
 from paxos_ray.transport import registry
 from paxos_ray.transport.hosts import relayed_hosts
+from paxos_ray.transport.lookup import exit_if_deposed
 from paxos_ray.transport.peer import Peer
 from paxos_ray.wire import calls
 from paxos_ray.wire.codec import seal
@@ -86,11 +86,10 @@ class Standby:
         self._appoint = appoint
         self._watch = CoordinatorWatch(island, credentials, self._ask_voters, self._on_briefing)
         self._watch.must_notice_end = lambda: name != DEPUTY and relay() is not None
-        self._watch.on_response = self._retire_if_unwanted
         self._acting: ActingCoordinator | None = None
         self._preparing: dict[str, asyncio.Task[Any]] = {}
         self._clock = asyncio.get_running_loop().time
-        self._informed_at = self._briefed_at = self._heard_at = self._heard_since = self._clock()
+        self._informed_at = self._briefed_at = self._briefed_since = self._clock()
         self._retiring: asyncio.Task[None] | None = None
         self.is_active = False
         """Whether this deputy is acting, so that the relay must keep running."""
@@ -186,8 +185,12 @@ class Standby:
         return known, len(voters) or None
 
     def _on_briefing(self, briefing: Briefing) -> None:
+        now = self._clock()
+        if now - self._briefed_at > 2 * SILENCE_S:
+            self._briefed_since = now
+        self._briefed_at = now
+        self._retire_if_unwanted()
         relayed_hosts(self._island, self._credentials).expect(briefing["hosts"])
-        self._briefed_at = self._clock()
         # Both would take seconds in a failover. By then, the files may also have been upgraded.
         if briefing["hosts"] or briefing["node"] != ray.get_runtime_context().get_node_id():
             self._prepare("code", import_module, _ACTING_MODULE)
@@ -210,11 +213,8 @@ class Standby:
 
     def _retire_if_unwanted(self) -> None:
         """End an idle second deputy if the coordinator keeps responding but does not inform it."""
-        now = self._clock()
-        if now - self._heard_at > 2 * SILENCE_S:
-            self._heard_since = now
-        self._heard_at = now
-        is_unwanted = now - max(self._heard_since, self._informed_at) > FORGOTTEN_AFTER_S
+        since = max(self._briefed_since, self._informed_at)
+        is_unwanted = self._clock() - since > FORGOTTEN_AFTER_S
         if is_unwanted and self._name != DEPUTY and self._relay() is None:
             self._retire()
 

@@ -116,9 +116,7 @@ class PartedFrames(FrameReader):
     sender keeps only as much in flight as the network has recently carried in a fraction of a
     second.
 
-    Splits one end's outgoing frames into parts, and joins its incoming ones.
-
-    `write` sends a single frame, like `LineEnd._send`.
+    This class also joins incoming parts. `write` sends a single frame, like `LineEnd._send`.
     """
 
     def __init__(self, write: Callable[[int, int, bytes | memoryview, bytes], None]) -> None:

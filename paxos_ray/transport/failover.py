@@ -238,9 +238,7 @@ class Failover:
 
 
 class Query:
-    """Queries to the coordinator, which a deputy answers while the coordinator is lost.
-
-    An in-flight query. See `Link.query`.
+    """A pending query to the coordinator, or to a deputy while that is lost. See `Link.query`.
 
     A deputy that does not act for the coordinator answers only the queries that reads, writes and
     the status depend on (see `AskDeputy`). For the others, a client that merely has a bad

@@ -1,16 +1,20 @@
 """Determines which island currently has a name by asking its actors for their cluster ID."""
 
+import os
 import time
 from collections.abc import Mapping
 from typing import Any
 
+import ray
 from ray.exceptions import RayError
 
 from paxos_ray.client.interfaces import CallFailed, ProcessEnded
 from paxos_ray.retry import Deadline
+from paxos_ray.system.logs import log
 from paxos_ray.transport.peer import Peer, PendingCall
 from paxos_ray.transport.ray_calls import actors_of, find_named
 from paxos_ray.transport.ray_internals import actor_id
+from paxos_ray.transport.worker_process import in_worker
 from paxos_ray.wire.errors import IslandReplaced, NotAdmitted, TimedOut
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, RECOVERY
 from paxos_ray.wire.signing import Credentials, root_of
@@ -145,6 +149,24 @@ def holds_name(island: str, relay: Any, name: str = COORDINATOR) -> bool:
     """
     found = find_named(name, island)
     return found is not None and actor_id(found) == actor_id(relay)
+
+
+def exit_if_deposed(island: str) -> None:
+    """Exit this relay's process unless it still holds its name. May raise Ray errors.
+
+    `ray.kill` cannot reach a relay that is cut off while it is replaced, or while its island is
+    shut down or recovered. When its node returns, it finds the other relays and the citizens dead
+    and would start them again, under names that the island's next launch needs.
+
+    Call this before starting a process without first hearing from a majority.
+    """
+    if not in_worker():
+        return
+    context = ray.get_runtime_context()
+    name = str(context.get_actor_name())
+    if not holds_name(island, context.current_actor, name):
+        log.warning("island %s: this %s has been shut down and is exiting", island, name)
+        os._exit(0)
 
 
 def replaced(island: str) -> IslandReplaced:

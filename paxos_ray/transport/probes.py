@@ -244,9 +244,7 @@ async def _raylet_addresses() -> dict[str, RayAddress]:
 
 
 async def silent_among(nodes: Collection[str]) -> list[str]:
-    """Return the nodes whose raylets ignore or refuse a probe.
-
-    Finds nodes that do not respond although Ray still lists them.
+    """Return the nodes whose raylets ignore or refuse a probe, although Ray may still list them.
 
     With its default health checks, Ray takes a minute to give up on a silent node. Until then, it
     keeps scheduling actors there, and they never start.

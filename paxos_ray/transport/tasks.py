@@ -1,14 +1,11 @@
 """The Ray tasks and Ray actors used by durable actor code.
 
-Detects that a step's placement group was removed.
-
-Ray fails only the work that is queued in the group at that moment. Work that is submitted later, or
-had not been placed yet, waits forever.
+This module also detects that a step's placement group was removed. Ray fails only the work that is
+queued in the group at that moment. Work submitted later, or not placed yet, waits forever.
 """
 
 import asyncio
 import contextlib
-from contextlib import suppress
 from typing import Any, Final
 
 import ray
@@ -76,7 +73,7 @@ async def is_removed(group: PlacementGroup) -> bool:
 
     An unknown group counts as removed, because it may belong to an earlier cluster.
     """
-    with suppress(Exception):  # Ray's control service is unavailable
+    with contextlib.suppress(Exception):  # Ray's control service is unavailable
         record = await in_thread(call_ray, placement_group_table, group)
         return not record or record["state"] == "REMOVED"
     return False

@@ -19,7 +19,7 @@ from paxos_ray.citizen import (
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
-from paxos_ray.citizen.snapshots.erasures import await_erasures
+from paxos_ray.citizen.snapshots.rows import await_erasures
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.island.restart import start_error
 from paxos_ray.machines.operations import Operation, encode_batch, encode_open, with_key
@@ -398,6 +398,6 @@ def test_a_backup_waits_for_an_erasure_and_its_donor_does_not(founder, has_room)
 
 
 def test_a_backup_fails_if_an_erasure_is_not_written_in_time(monkeypatch):
-    monkeypatch.setattr("paxos_ray.citizen.snapshots.erasures.STALL_S", 0)
+    monkeypatch.setattr("paxos_ray.citizen.snapshots.rows.STALL_S", 0)
     with pytest.raises(TimedOut, match="erased actors"):
         await_erasures(lambda _: (1, 7, True))

@@ -58,10 +58,7 @@ class _RecordedFailures:
 
 
 class FailureEvents:
-    """Records events for the run failures counted in an island's group summaries.
-
-    Records run failures as events: the first immediately, and later ones in aggregate.
-    """
+    """Records a group's run failures as events: the first immediately, later ones in aggregate."""
 
     def __init__(self, island: str, events: EventRecorder) -> None:
         self._island = island

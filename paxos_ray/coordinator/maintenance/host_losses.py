@@ -24,8 +24,6 @@ from paxos_ray.transport.citizens import HostPeer
 from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.probes import PROCESS_TIMEOUT_S, process_answers
 from paxos_ray.transport.ray_calls import find_named
-from paxos_ray.wire import messages
-from paxos_ray.wire.codec import seal
 from paxos_ray.wire.events import counted
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.settings import HOST
@@ -96,22 +94,18 @@ class HostProbes:
         waits for a read, which needs a majority. Links can return one by one, so for `REJOIN_S`
         after the majority returns, the voters must also confirm the loss.
         """
-        await self._router.ask(messages.READ, seal([]))
+        await self._router.confirm()
         if await process_answers(address, PROCESS_TIMEOUT_S):
             return True
         if self._router.majority_s >= REJOIN_S:
             return False
         return await self._router.links.ask_voters(address) is not Verdict.LOST
 
-    async def is_reachable_by_voters(self, address: RayAddress) -> bool:
-        """Return whether a process is alive although this relay cannot reach it."""
-        return await self._router.links.ask_voters(address) is Verdict.REACHABLE
-
 
 class HostExits:
     """Stops the hosts that their stores no longer list, and then frees their permits.
 
-    Tracks the hosts that are exiting. `ask` calls a store.
+    `ask` calls a store.
     """
 
     def __init__(self, router: Router, ask: Callable[[StoreCall[Any]], Awaitable[Any]]) -> None:
@@ -164,10 +158,7 @@ class HostExits:
 
 
 class HostEvents(GroupEvents):
-    """Records events when durable actor hosts start or are lost.
-
-    Extends `GroupEvents` with per-host events, for an island on Ray.
-    """
+    """Extends `GroupEvents` with events for hosts that start or are lost, on Ray."""
 
     def __init__(self, router: Router, nodes: Nodes) -> None:
         super().__init__(router.events)

@@ -89,7 +89,7 @@ def suitable_nodes(membership: Membership) -> placement.Suitable:
 class HostMoves:
     """Moves durable actor hosts off nodes that are draining or worse than others.
 
-    Dismisses misplaced hosts, which their stores then replace. `ask` calls a store.
+    It dismisses them, and their stores then replace them. `ask` calls a store.
     """
 
     def __init__(
@@ -113,7 +113,7 @@ class HostMoves:
             with contextlib.suppress(Exception):  # the next poll tries again
                 ids = [host.id for host in hosts_in(group) if host.node in draining]
                 if not set(ids) <= set(group.get("dismissed", ())):
-                    await self._dismiss(name, ids)
+                    await self._ask(change_of(name, Store.dismiss, ids))
                 elif not ids and name in needs and group["settled"]:
                     await self._move_to_better_node(name, group, needs[name])
 
@@ -135,8 +135,5 @@ class HostMoves:
             return
         move = len(misplaced), {node.id for node in suitable(nodes.targets(needs))}
         if self._tried_moves.get(name) != move:
-            await self._dismiss(name, [misplaced[0].id])
+            await self._ask(change_of(name, Store.dismiss, [misplaced[0].id]))
             self._tried_moves[name] = move
-
-    async def _dismiss(self, name: str, ids: list[str]) -> None:
-        await self._ask(change_of(name, Store.dismiss, ids))

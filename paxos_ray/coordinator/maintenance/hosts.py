@@ -34,6 +34,7 @@ from paxos_ray.coordinator.maintenance.step_shortages import ShortageWatch
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.coordinator.relaying.witnesses import Verdict
 from paxos_ray.durable.activity import STALL_S
 from paxos_ray.durable.calling.port import call_store_async
 from paxos_ray.durable.data.deployment_fields import source_of
@@ -398,7 +399,7 @@ class HostSupervisor:
         _, node = self._homes.get(id, (name, ""))
         if address is None or self._has_other_node(name, node):
             return False
-        is_reachable = await self._probes.is_reachable_by_voters(address)
+        is_reachable = await self._router.links.ask_voters(address) is Verdict.REACHABLE
         if is_reachable:  # the link explains its silence, and it may be serving other callers
             self._answered_at[id] = time.monotonic()
         return is_reachable

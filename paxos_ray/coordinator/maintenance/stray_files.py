@@ -146,8 +146,7 @@ async def delete_lost_files(
 
 async def _sweep(node: Node, storage: str, citizens: Citizens, values: bool) -> None:
     try:
-        task = await asyncio.to_thread(run_on_node, node.id, sweep, storage, citizens, values)
-        await within(task, TASK_LIMIT_S)
+        await _run(node.id, sweep, storage, citizens, values)
     except (RayError, TimeoutError) as error:
         why = str(error) or f"the node did not respond within {TASK_LIMIT_S:g} s"
         log.warning("unused files in %s on %s were not deleted: %s", storage, node.address, why)

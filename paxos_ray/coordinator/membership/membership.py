@@ -18,10 +18,9 @@ from paxos_ray.citizen.recovery import precedes
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.disks import Disks
 from paxos_ray.coordinator.membership.joining import MAX_INSTALL_FAILURES, Joining
-from paxos_ray.coordinator.membership.launches import Launches, Move, Renewal
+from paxos_ray.coordinator.membership.launches import Launches, Move, Renewal, VoterRestarts
 from paxos_ray.coordinator.membership.nodes import Nodes
 from paxos_ray.coordinator.membership.stored_files import READ_BYTES_PER_S
-from paxos_ray.coordinator.membership.voter_restarts import VoterRestarts
 from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED
 from paxos_ray.coordinator.relaying.members import Member, find
 from paxos_ray.coordinator.relaying.quorum import missing_voters
@@ -30,7 +29,6 @@ from paxos_ray.core.government import Government
 from paxos_ray.retry import spawn
 from paxos_ray.system.logs import log
 from paxos_ray.wire import messages
-from paxos_ray.wire.codec import seal
 from paxos_ray.wire.events import counted
 from paxos_ray.wire.reports import Introduction, IslandReport
 from paxos_ray.wire.settings import TargetSize
@@ -324,8 +322,7 @@ class Membership:
             return False
         if not government.minority or leader.introduction is None:
             return False
-        await router.citizens.attempt(leader, leader.citizen.hand_over.remote(successor))
-        router.schedule(leader, 0.0)
+        await router.hand_over(leader, successor)
         return True
 
     def _end_predecessors(self) -> None:
@@ -558,7 +555,7 @@ class Membership:
                 self._leaving[member.id] = "has left and is being stopped"
                 await router.stop(member)
             else:
-                await router.ask(messages.READ, seal([]))
+                await router.confirm()
                 if not router.has(member):
                     await router.stop(member)
         except ValueError as refused:

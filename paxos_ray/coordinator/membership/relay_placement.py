@@ -133,9 +133,7 @@ class RelayPlacement:
 
 
 async def keep_leader_near(router: Router, membership: Membership) -> None:
-    """Run forever, moving leadership to a citizen on this node whenever all is well.
-
-    Keeps the leader on the coordinator's node.
+    """Run forever, moving leadership to a citizen on the coordinator's node whenever all is well.
 
     A write then takes two network round trips: from the client to that node, and from there to the
     other voters. Otherwise it takes four, because the coordinator relays all of the leader's
@@ -159,8 +157,7 @@ async def keep_leader_near(router: Router, membership: Membership) -> None:
         if allowed_in == router.known or rate_limit.take(1):
             allowed_in = router.known
             router.narrator.handover = successor.id, "to be on the coordinator's node"
-            await router.citizens.attempt(leader, leader.citizen.hand_over.remote(successor.id))
-            router.schedule(leader, 0.0)
+            await router.hand_over(leader, successor.id)
 
 
 def find_successor(router: Router, membership: Membership) -> Member | None:

@@ -322,5 +322,4 @@ class SlowCitizens:
                 router.failure_handler.bypass(router.members[id], BYPASS_S)
         elif leader.introduction is not None:
             router.narrator.handover = successor, why
-            await router.citizens.attempt(leader, leader.citizen.hand_over.remote(successor))
-            router.schedule(leader, 0.0)
+            await router.hand_over(leader, successor)

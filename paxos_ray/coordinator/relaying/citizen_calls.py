@@ -54,7 +54,7 @@ class PulseTimes:
     up to a round trip. The relay therefore waits for that write, which announces the commit too. On
     a slow network it has to wait longer, and each pulse has to carry more.
 
-    A relay's network-dependent timers. `max_delay_s` limits `announce_delay_s`.
+    `max_delay_s` limits `announce_delay_s`.
     """
 
     def __init__(self, max_delay_s: float) -> None:

@@ -1,6 +1,6 @@
 """Records the events that a relay notices, and exchanges them with the citizens' copies.
 
-Corrects the events of a relay that mistook its own isolation for an outage.
+It also corrects the events of a relay that mistook its own isolation for an outage.
 
 A relay that reaches no majority cannot tell whether the voters have failed or it has been cut off
 from them. It records an outage, because an operator needs to know immediately. The truth emerges

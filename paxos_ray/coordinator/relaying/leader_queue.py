@@ -4,6 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Any
 
 from ray.exceptions import ActorUnavailableError
@@ -237,8 +238,8 @@ class LeaderQueue:
         for call in calls:
             del self._open[call.number]
             (self._writes if call.kind == messages.WRITE else self._others).append(call)
-        self._writes = deque(sorted(self._writes, key=_number))
-        self._others = deque(sorted(self._others, key=_number))
+        self._writes = deque(sorted(self._writes, key=attrgetter("number")))
+        self._others = deque(sorted(self._others, key=attrgetter("number")))
 
     def take_results(self, results: Iterable[CallResult], leader: str) -> bool:
         """Process results from `leader`. Returns False if it reports that it no longer leads."""
@@ -356,15 +357,10 @@ def _restarting_error() -> ActorUnavailableError:
     return ActorUnavailableError(RELAY_RESTARTING, None)
 
 
-def _number(call: QueuedCall) -> int:
-    return call.number
-
-
 def count_values(body: bytes, limit: int) -> int:
     """Count the values in a log entry, at any depth. A simple call consists of about five.
 
-    Estimates the work of applying a write, to decide whether it fits into a large pulse.
-
+    The count estimates the work of applying a write, to decide whether it fits into a large pulse.
     Size is a poor estimate: one 100 KB value is applied much faster than 100 KB of increments. So
     is the number of top-level calls, because a transaction or a host's commit contains many others.
 

@@ -28,10 +28,8 @@ CALM_S = 10.0
 class PauseMeter:
     """Measures how long writes wait for a failover.
 
-    Measures the longest wait of any write in `queue` between `begin` and `end`.
-
-    `report` receives the wait in seconds, or None if no write waited. A write and its retries count
-    as one.
+    `report` receives the longest wait of any write in `queue` between `begin` and `end`, in
+    seconds, or None if no write waited. A write and its retries count as one.
     """
 
     def __init__(self, queue: LeaderQueue, report: Callable[[float | None], None]) -> None:

@@ -43,10 +43,10 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines.level import FIRST
 from paxos_ray.retry import spawn
 from paxos_ray.system.logs import log
-from paxos_ray.wire.codec import VERSION, unseal
+from paxos_ray.wire.codec import VERSION, seal, unseal
 from paxos_ray.wire.events import sentence
 from paxos_ray.wire.fields import BASELINE_VERSION, from_fields
-from paxos_ray.wire.messages import Bundle, Pace, TurnResult
+from paxos_ray.wire.messages import READ, Bundle, ClientAnswer, Pace, TurnResult
 from paxos_ray.wire.reports import Introduction
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import NO_SECRET, Credentials
@@ -155,6 +155,11 @@ class Router:
         future: asyncio.Future[Any] = self._loop.create_future()
         self.submit(kind, payload, future)
         return await future
+
+    async def confirm(self) -> ClientAnswer:
+        """Wait until a majority has confirmed the leader, whose government is then known here."""
+        answer: ClientAnswer = unseal(await self.ask(READ, seal([])))
+        return answer
 
     def submit(self, kind: str, payload: Any, future: ResultSink) -> None:
         """Send a call to the leader like `ask`, but set the result or error on `future`.
@@ -330,6 +335,11 @@ class Router:
         member.node = introduction.node
         if introduction.line is not None and (earlier is None or earlier.line is None):
             spawn(keep_line(member, introduction.line, self.failure_handler))
+
+    async def hand_over(self, leader: Member, successor: str) -> None:
+        """Ask the leader to hand over, and give it the turn in which it does."""
+        await self.citizens.attempt(leader, leader.citizen.hand_over.remote(successor))
+        self.schedule(leader, 0.0)
 
     def holders(self, since: Position) -> tuple[str, ...]:
         """Return the reachable citizens with entries after `since`, with the leader last."""

@@ -8,8 +8,7 @@ from typing import Any
 from ray.exceptions import RayError, RayTaskError
 
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
-from paxos_ray.citizen.snapshots.erasures import await_erasures
-from paxos_ray.citizen.snapshots.rows import Frozen, RowFetcher, await_pieces
+from paxos_ray.citizen.snapshots.rows import Frozen, RowFetcher, await_erasures, await_pieces
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.coordinator.relaying.members import Member, look_up

@@ -11,8 +11,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
-from paxos_ray.citizen.snapshots.erasures import await_erasures
-from paxos_ray.citizen.snapshots.rows import Frozen
+from paxos_ray.citizen.snapshots.rows import Frozen, await_erasures
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import CallFailed

@@ -20,7 +20,7 @@ from tests.support.soon import SOON_S
 
 
 def router(**methods):
-    return Mock(**{"ask": AsyncMock(), "government": None, "majority_s": math.inf, **methods})
+    return Mock(**{"confirm": AsyncMock(), "government": None, "majority_s": math.inf, **methods})
 
 
 def test_a_supervisor_that_was_cut_off_does_not_blame_its_hosts(monkeypatch):
@@ -31,7 +31,7 @@ def test_a_supervisor_that_was_cut_off_does_not_blame_its_hosts(monkeypatch):
 
     probe = AsyncMock(side_effect=lambda *_: not network.is_cut)
     monkeypatch.setattr(host_losses, "process_answers", probe)
-    probes = host_losses.HostProbes(router(ask=read_after_healing))
+    probes = host_losses.HostProbes(router(confirm=read_after_healing))
     assert asyncio.run(probes.lives(("host", 1)))
     assert probe.call_count == 2
 
@@ -84,7 +84,7 @@ def test_a_briefed_host_is_removed_without_rays_control_service_after_a_failed_a
     monkeypatch.setattr(hosts, "POLL_INTERVAL_S", 0.0)
     monkeypatch.setattr(hosts, "actor_record", AsyncMock(side_effect=OSError("the head is down")))
     monkeypatch.setattr(host_losses, "process_answers", AsyncMock(return_value=False))
-    electing = router(ask=AsyncMock(side_effect=[TimeoutError, None]))
+    electing = router(confirm=AsyncMock(side_effect=[TimeoutError, None]))
     electing.links.ask_voters = AsyncMock(return_value=Verdict.LOST)
     briefed = {"h-1": ("host", 1)}
     supervisor = hosts.HostSupervisor(electing, Mock(), suspects=briefed, addresses=briefed)

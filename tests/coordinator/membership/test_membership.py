@@ -14,8 +14,8 @@ from paxos_ray.coordinator.health import health_of
 from paxos_ray.coordinator.membership import joining as joining_module
 from paxos_ray.coordinator.membership import launches
 from paxos_ray.coordinator.membership import membership as membership_module
+from paxos_ray.coordinator.membership.launches import VoterRestarts
 from paxos_ray.coordinator.membership.membership import Membership
-from paxos_ray.coordinator.membership.voter_restarts import VoterRestarts
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.reports import Node
@@ -397,6 +397,6 @@ def test_each_node_is_searched_once_for_the_large_file_of_a_dead_voter(
             await restarts.restart_if_large(voters, size)
         router.close()
 
-    monkeypatch.setattr("paxos_ray.coordinator.membership.voter_restarts.list_files", list_files)
+    monkeypatch.setattr("paxos_ray.coordinator.membership.launches.list_files", list_files)
     asyncio.run(run())
     assert listed == [["b", "c"]] * searches
