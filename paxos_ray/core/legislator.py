@@ -10,6 +10,7 @@ from typing import Any
 
 from paxos_ray.core import changes, request_handlers
 from paxos_ray.core.change_requests import Admission
+from paxos_ray.core.election import Proposer
 from paxos_ray.core.errors import AlreadyFounded, InvalidArgument, InvalidCitizen, NotFounded
 from paxos_ray.core.follower import Follower
 from paxos_ray.core.government import Citizen, Cookie, Government, Republic
@@ -21,7 +22,6 @@ from paxos_ray.core.messages import Kept, Outcome, Pulse, Receipt, Reply, Reques
 from paxos_ray.core.next_change import JoinRequest
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import Retired
-from paxos_ray.core.role_changes import RoleSwitch
 from paxos_ray.core.state import Flight, ProtocolLimits, State
 
 DEFAULT_PING_MS = 250
@@ -479,3 +479,39 @@ class Legislator(LegislatorView):
         if all(checked.values()):  # the wait for a dead citizen says nothing about the others
             state.patience.succeeded(state.now - flight.first_at, state.now)
         state.role.sent(flight, checked)
+
+
+# -- role changes --------------------------------------------------------------------------
+
+
+class RoleSwitch:
+    """Switches a citizen's role. Replies to the old role's pulses are ignored."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+
+    def installed(self) -> None:
+        """Follow or lead a newly committed government.
+
+        This citizen leads if it is the government's leader and has not promised another ballot
+        since.
+        """
+        state, role = self._state, self._state.role
+        government = state.census.government
+        state.drop_flights()
+        if government.leader != state.id or not state.active:
+            handed_over = isinstance(role, Leader) and not state.exiled
+            state.become(Follower(state, successor=government.leader if handed_over else None))
+        elif state.promised != government.ballot:
+            self.collapse()
+        elif isinstance(role, Leader):
+            role.lead()
+        else:
+            state.become(Leader(state))
+
+    def collapse(self, delay: int | None = None) -> None:
+        """Start an election after `delay` ms. By default, the delay is random."""
+        if delay is None:
+            timeout = self._state.timeout_ms
+            delay = self._state.random.randint(timeout // 2, timeout)
+        self._state.become(Proposer(self._state, delay))

@@ -99,7 +99,7 @@ class Role:
 
 
 class Succession(Protocol):
-    """Switches a citizen's role. The only implementation is in `role_changes.py`."""
+    """Switches a citizen's role. The only implementation is in `legislator.py`."""
 
     def installed(self) -> None:
         """Handle a newly committed government."""

@@ -26,10 +26,9 @@ from paxos_ray.machines.actors.schema.answers import (
     retention_in,
     start_error_in,
 )
-from paxos_ray.machines.actors.schema.idle_rows import MAX_KEEP_MS
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, decode_key
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS, LimitDetails, LimitUse
-from paxos_ray.machines.actors.schema.retention_rows import DEFAULT_KEEP_S
+from paxos_ray.machines.actors.schema.retention_rows import DEFAULT_KEEP_S, MAX_KEEP_MS
 from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.actors.schema.run_rows import FAILED, PAUSED, RunRecord, VersionUse
 from paxos_ray.machines.actors.schema.step_rows import (

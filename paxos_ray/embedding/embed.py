@@ -24,7 +24,7 @@ from paxos_ray.embedding.program import stop_with_program
 from paxos_ray.embedding.running import RunningIsland
 from paxos_ray.embedding.unfit_processes import reject_gevent
 from paxos_ray.handles.island_objects import check_quota_bytes
-from paxos_ray.island.archives.access import archive_of, parse_restore_options, parse_retention
+from paxos_ray.island.archives.options import archive_of, parse_restore_options, parse_retention
 from paxos_ray.island.island import Island, attach_on_ray, embedded_islands
 from paxos_ray.island.names import check_name, directory_of
 from paxos_ray.island.stored_launch import Omitted, parse_create

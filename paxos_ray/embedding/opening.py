@@ -10,7 +10,6 @@ from pathlib import Path
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.embedding import folder
-from paxos_ray.island.archives.access import check_archive, check_may_take_over, check_not_behind
 from paxos_ray.island.stored_launch import (
     Omitted,
     check_secret,
@@ -50,6 +49,8 @@ def start_citizen(
     Raises `StorageError` or `NotAdmitted`, or `MissingFiles` if there is no island and `create` is
     False.
     """
+    from paxos_ray.island.archives.access import check_archive
+
     directory = Path(str(settings.storage))
     with as_folder_error(directory):
         plan = folder.plan_alone(settings.island, directory, folder.own_files(directory))
@@ -61,7 +62,8 @@ def start_citizen(
             return citizen
         if not create:
             raise folder.not_stored(settings.island, directory)
-        check_archive(settings, on_nodes=False)
+        if settings.archive is not None:
+            check_archive(settings, on_nodes=False)
         log_creation(settings)
         republic = uuid.uuid4().hex
         identity = Identity(_FOUNDER, republic, republic, founder=True)
@@ -131,8 +133,14 @@ def resume(
     """
     check_secret(plan, credentials)
     settings = with_remembered(settings, omitted, plan)
-    check_archive(settings, plan.republic, source, on_nodes=False)
     if settings.archive is not None:
+        from paxos_ray.island.archives.access import (
+            check_archive,
+            check_may_take_over,
+            check_not_behind,
+        )
+
+        check_archive(settings, plan.republic, source, on_nodes=False)
         check_not_behind(settings.archive, plan)
         if source is not None:
             check_may_take_over(settings.archive, plan)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, NamedTuple
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step as current_step
 from paxos_ray.client.steps import lenders, lent_variables
-from paxos_ray.machines.actors.schema.holders import holder_in, with_holder
+from paxos_ray.machines.actors.schema.retention_rows import holder_in, with_holder
 from paxos_ray.machines.actors.schema.turn_keys import WAITS
 from paxos_ray.machines.classes.call_digest import Parameters, call_digest, describe_parameters
 from paxos_ray.machines.context import Context, current_context

@@ -9,7 +9,7 @@ from typing import Literal, TypedDict, Unpack
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.core.position import Position
 from paxos_ray.handles.island_objects import check_quota_bytes
-from paxos_ray.island.archives.access import archive_of, parse_restore_options, parse_retention
+from paxos_ray.island.archives.options import archive_of, parse_restore_options, parse_retention
 from paxos_ray.island.island import Island
 from paxos_ray.island.launcher import Launcher
 from paxos_ray.island.names import check_name, directory_of

@@ -13,7 +13,6 @@ from paxos_ray.island.archives.history import (
 )
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.values.checks import flag
-from paxos_ray.storage.archives.layout import folders
 from paxos_ray.storage.file import decode_options
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.storage.paths import is_same
@@ -120,6 +119,8 @@ def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
         if options is None or options[0].python in ("", PYTHON):
             folder = folder_to_continue(settings.archive, plan.republic, last_launch, reach)
         else:  # no Python could replay a log that mixes the calls of two
+            from paxos_ray.storage.archives.layout import folders
+
             folder = next_number(folders(settings.archive))
         archive_folder = folder, plan.republic
     return replace(
@@ -144,6 +145,7 @@ def _warn_of_missing_launch(last: Settings, settings: Settings) -> None:
     url = settings.archive
     if url is None or last.archive is None or not is_same(last.archive, url):
         return
+    from paxos_ray.storage.archives.layout import folders
     from paxos_ray.storage.archives.writer import last_launch_in
 
     launches = (last_launch_in(folder) for folder in reversed(folders(url)))

@@ -6,6 +6,7 @@ and messages may depend on it.
 """
 
 import math
+import re
 import time
 import uuid
 from collections import Counter
@@ -15,7 +16,6 @@ from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple
 
 from paxos_ray.released_names import keep_names
-from paxos_ray.wire import legacy_texts
 from paxos_ray.wire.fields import from_fields
 
 MAX_EVENTS = 500
@@ -170,7 +170,7 @@ def _from_row(row: tuple[Any, ...]) -> IslandEvent:
 
 def completed(event: IslandEvent) -> IslandEvent:
     """Fill in the fields that an event from release 0.7 or earlier is missing."""
-    return replace(event, **legacy_texts.event_fields(event.kind, event.text))
+    return replace(event, **event_fields(event.kind, event.text))
 
 
 class EventList:
@@ -330,6 +330,34 @@ def duration(seconds: float) -> str:
     if seconds < 0.9995:
         return f"{max(1, round(1000 * seconds))} ms"
     return f"{seconds:.1f} s" if seconds < 120 else f"{seconds / 60:,.0f} min"
+
+
+# -- texts of old releases -----------------------------------------------------------------
+#
+# Parses texts from earlier releases to fill in their missing fields.
+#
+# A stored island's files may still contain events from releases up to 0.7. No other code makes
+# decisions based on the wording of this package's messages.
+
+_MEMBER = re.compile(r"The (leader|former leader|voter|read replica) ")
+_ADDRESS = re.compile(r" on ([\d.]+|\S+:\S+)[ ,]")
+_HOST = re.compile(r"The host \S+(.*?)(?: on \S+)? is (?:gone|lost):")
+
+
+def event_fields(kind: str, text: str) -> dict[str, Any]:
+    """Derive the `IslandEvent` fields that come after `id` from an event's text."""
+    member = _MEMBER.match(text) if kind in ("silent", "died") else None
+    address, host = _ADDRESS.search(text), _HOST.match(text)
+    clause = re.split("[.:,] " if kind == "pause" else "[.:] ", text.removeprefix("Alarm: "))[0]
+    title = re.sub("^(a|the) ", lambda article: article[0].capitalize(), clause.removesuffix("."))
+    return {
+        "title": f"A host{host[1]} died." if host else f"{title}.",
+        "detail": text.partition(". ")[2].partition(" At risk: ")[0],
+        "role": member and member[1],
+        "address": address and address[1],
+        "nothing_lost": "No acknowledged write was lost." in text,
+        "lacks_past": "It knows of no earlier events." in text,
+    }
 
 
 keep_names(__name__)

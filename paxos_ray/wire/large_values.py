@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, Self
 from urllib.parse import unquote
 
 from paxos_ray.machines.actors.runs import values as run_values
-from paxos_ray.machines.actors.schema.pack_rows import PACK_HEADER
+from paxos_ray.machines.actors.schema.item_rows import PACK_HEADER
 from paxos_ray.machines.user_code.by_value import pack_in_parts
 
 REFERENCES_MAP = run_values.REFERENCES_MAP

@@ -12,7 +12,7 @@ from paxos_ray.cli.commands.registration import Command
 HELP_BUDGET = 20
 """The most modules of the package that `paxos-ray --help` may import."""
 
-FOLDER_BUDGET = 540
+FOLDER_BUDGET = 480
 """The same for a command that opens an embedded island which no program is running."""
 
 # The modules without a file only stand for those of earlier releases.

@@ -31,6 +31,7 @@ LIBRARIES = "charset_normalizer dotenv fastapi fsspec numpy pathspec ray rich ty
 ON_FIRST_USE = """
 agents chaos cli durable.checking hosting http simulation testing island.launch island.recovery
 handles.queue handles.value_type handles.large_map machines.replica.kinds citizen.archiver
+island.archives.access storage.archives.layout storage.backups.container
 machines.classes.deployed_object citizen.object_process procession.throttle
 durable.source.loading durable.source.selection durable.runtime.detached.detached_steps
 """
@@ -46,8 +47,8 @@ class Program(NamedTuple):
 
 PROGRAMS = {
     "definition": Program("from paxos_ray import workflow, step", 135, "client.client"),
-    "call": Program(CALL, 685, "durable.workflows.execution durable.workflows.run"),
-    "run": Program(RUN, 745),
+    "call": Program(CALL, 635, "durable.workflows.execution durable.workflows.run"),
+    "run": Program(RUN, 690),
 }
 
 

@@ -9,7 +9,7 @@ import pytest
 import paxos_ray
 from paxos_ray import InvalidArgument, NotStored, StorageError
 from paxos_ray.island import checks
-from paxos_ray.island.archives.access import archive_of
+from paxos_ray.island.archives.options import archive_of
 from paxos_ray.island.names import directory_of
 from paxos_ray.storage.inventory import NodeDirectory
 from paxos_ray.storage.locations import new_backup_url

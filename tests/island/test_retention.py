@@ -13,7 +13,7 @@ from paxos_ray.island.launcher import Launcher
 def returns_the_period(monkeypatch: pytest.MonkeyPatch) -> None:
     """`launch` starts nothing, and returns the island's `keep_s`."""
     monkeypatch.setattr(Launcher, "run", lambda self, **_: self.settings.keep_s)
-    monkeypatch.setattr("paxos_ray.island.archives.access.CONTAINER", ())
+    monkeypatch.setattr("paxos_ray.island.archives.options.CONTAINER", ())
 
 
 @pytest.mark.parametrize("keep", [90, 86_399.5])

@@ -5,9 +5,8 @@ from collections.abc import Iterator
 import pytest
 
 from paxos_ray.core.position import Position
-from paxos_ray.machines.replica.idempotency import IdempotencyKeys
+from paxos_ray.machines.replica.idempotency import IdempotencyKeys, RetiredKeys
 from paxos_ray.machines.replica.replica import Replica
-from paxos_ray.machines.replica.retired_keys import RetiredKeys
 from paxos_ray.machines.standard.table import Table
 from paxos_ray.machines.stored import file_rows
 from paxos_ray.machines.stored.changes import Ranges

@@ -20,9 +20,9 @@ from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
 from paxos_ray.machines.actors.schema.cron_rows import pack_times
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, alias_of
-from paxos_ray.machines.actors.schema.holders import tag_of, with_holder
 from paxos_ray.machines.actors.schema.limit_rows import Bounds, PermitRow
 from paxos_ray.machines.actors.schema.request_rows import OpenRequest, request_id_for
+from paxos_ray.machines.actors.schema.retention_rows import tag_of, with_holder
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, CRON, HANDLED, SKIPPED
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,

@@ -17,11 +17,11 @@ from paxos_ray.machines.actors.runs.values import key_of_value
 from paxos_ray.machines.actors.schema import rows
 from paxos_ray.machines.actors.schema.cron_rows import pack_times
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
-from paxos_ray.machines.actors.schema.holders import STEP, tag_of, with_holder
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.limit_rows import PermitRow
 from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER, Receipt
 from paxos_ray.machines.actors.schema.request_rows import OpenRequest, request_id_for
+from paxos_ray.machines.actors.schema.retention_rows import STEP, tag_of, with_holder
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, CANCEL, DEAD, HANDLED, IDLE, USED
 from paxos_ray.machines.actors.schema.run_rows import (
     BEGUN,

@@ -14,8 +14,13 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import RemoteCall
 from paxos_ray.client.large_values import PIECES_AHEAD, CallDeadline, is_lost
 from paxos_ray.machines.actors.calls import Store, StoreReader
-from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest, StoredItem
-from paxos_ray.machines.actors.schema.pack_rows import PACKED, Pointer
+from paxos_ray.machines.actors.schema.item_rows import (
+    PACKED,
+    ItemsPage,
+    PageRequest,
+    Pointer,
+    StoredItem,
+)
 from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import ValueLost

@@ -27,7 +27,7 @@ from paxos_ray.machines.actors.schema.answers import (
     StoredResult,
 )
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
-from paxos_ray.machines.actors.schema.holders import RESULT_GONE
+from paxos_ray.machines.actors.schema.retention_rows import RESULT_GONE
 from paxos_ray.machines.actors.schema.rows import checksum_of, fields_of
 from paxos_ray.machines.actors.schema.turn_keys import NO_SALT, TurnKeyAnswer, is_turn_key
 from paxos_ray.machines.errors import IdempotencyConflict, TooManyKeys, actor_erased, from_reply

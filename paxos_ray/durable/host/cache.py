@@ -10,8 +10,8 @@ from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.host.slots import Actor, Slot, Turn
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.waits import Wait
-from paxos_ray.machines.actors.schema.idle_rows import slack_ms
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.schema.retention_rows import slack_ms
 from paxos_ray.machines.actors.schema.rows import IDLE, USED, TimerRow
 
 ACTOR_BYTES: Final = 1_500

@@ -23,7 +23,7 @@ from paxos_ray.durable.host.turns.failures import failure
 from paxos_ray.durable.host.turns.packing import Pack, Packer
 from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.durable.runtime.shared_host import SharedHost
-from paxos_ray.machines.actors.schema.pack_rows import NONCE_BYTES, Survivors
+from paxos_ray.machines.actors.schema.item_rows import NONCE_BYTES, Survivors
 from paxos_ray.machines.errors import IslandFull, TurnCancelled
 from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline

@@ -9,7 +9,7 @@ from paxos_ray.durable.calling.large_values import read_patiently
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.machines.actors.calls import Store, query_of
-from paxos_ray.machines.actors.schema.holders import holder_in
+from paxos_ray.machines.actors.schema.retention_rows import holder_in
 from paxos_ray.machines.actors.schema.turn_keys import (
     TTL_MS,
     Anchor,

@@ -21,7 +21,7 @@ from paxos_ray.durable.workflows.journal import RESULT, Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.durable.workflows.stored import Stored
 from paxos_ray.machines.actors.runs.values import key_of_value
-from paxos_ray.machines.actors.schema.holders import holder_of_run
+from paxos_ray.machines.actors.schema.retention_rows import holder_of_run
 from paxos_ray.machines.errors import OperationFailed, TurnCancelled, format_error
 from paxos_ray.machines.user_code.by_value import pack
 from paxos_ray.machines.user_code.database_rows import is_model

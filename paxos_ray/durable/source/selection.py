@@ -12,8 +12,7 @@ from typing import Final
 
 from paxos_ray.durable.source.changed_files import check_unchanged
 from paxos_ray.durable.source.distributions import metadata_files
-from paxos_ray.durable.source.file_search import FileSearch
-from paxos_ray.durable.source.ignored_files import IgnoredFiles, has_private_key, listed
+from paxos_ray.durable.source.file_search import FileSearch, IgnoredFiles, has_private_key, listed
 from paxos_ray.durable.source.options import Source, is_module_name
 from paxos_ray.durable.source.pieces import SourceFiles as SourceFiles
 from paxos_ray.machines.errors import InvalidClass

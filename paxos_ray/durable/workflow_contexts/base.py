@@ -5,7 +5,7 @@ from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.machines.actors.schema.family_rows import Parent
-from paxos_ray.machines.actors.schema.holders import holder_of_run
+from paxos_ray.machines.actors.schema.retention_rows import holder_of_run
 
 
 class ContextOfRun(ActorContext):

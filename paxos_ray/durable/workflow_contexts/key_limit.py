@@ -19,7 +19,7 @@ from typing import Final
 from paxos_ray.durable.calling.call_keys import MAX_KEYS
 from paxos_ray.durable.workflow_contexts.call_targets import CallTarget, Write
 from paxos_ray.durable.workflow_contexts.step_records import StepRecords, note_of
-from paxos_ray.machines.actors.schema.holders import tag_of
+from paxos_ray.machines.actors.schema.retention_rows import tag_of
 from paxos_ray.machines.errors import TooLarge
 
 _KIND: Final = "no key"

@@ -71,7 +71,7 @@ from paxos_ray.handles.methods import Method
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
-from paxos_ray.machines.actors.schema.holders import with_holder
+from paxos_ray.machines.actors.schema.retention_rows import with_holder
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.call_digest import CallForms, step_digests
 from paxos_ray.machines.errors import (

@@ -13,7 +13,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.machines.actors.calls import Store, change_of, query_of
-from paxos_ray.machines.actors.schema.holders import NOTES
+from paxos_ray.machines.actors.schema.retention_rows import NOTES
 
 
 class StepRecords(NamedTuple):

@@ -21,7 +21,7 @@ from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.reports import read_entries, read_record
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Change, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.family_rows import Parent
-from paxos_ray.machines.actors.schema.holders import tag_of
+from paxos_ray.machines.actors.schema.retention_rows import tag_of
 from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.wire.errors import PaxosError

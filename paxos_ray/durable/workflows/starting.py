@@ -52,8 +52,8 @@ from paxos_ray.handles.sending import (
     sending_context,
 )
 from paxos_ray.machines.actors.calls import Store, change_of
-from paxos_ray.machines.actors.schema.holders import tag_of, with_holder
 from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.retention_rows import tag_of, with_holder
 from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.run_rows import QUEUED
 from paxos_ray.machines.classes.call_digest import call_digest

@@ -30,7 +30,7 @@ from paxos_ray.durable.workflows.attempts.first_arguments import FirstArguments
 from paxos_ray.durable.workflows.attempts.retry_on import no_retry_reason
 from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, LATE, RESULT, Entry
 from paxos_ray.handles.idempotency import StepKeys
-from paxos_ray.machines.actors.schema.holders import tag_of
+from paxos_ray.machines.actors.schema.retention_rows import tag_of
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.errors import HostCrashed, format_error
 from paxos_ray.machines.user_code.exceptions import pack_raised, raised_here

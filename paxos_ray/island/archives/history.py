@@ -9,7 +9,6 @@ archive did.
 
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import next_epoch
-from paxos_ray.storage.archives.layout import files, folders, spans_in
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.wire.settings import LaunchHistory, Settings
 from paxos_ray.wire.signing import recovery_count, root_of
@@ -48,6 +47,8 @@ def has_later_restore(url: str, plan: RestartPlan) -> bool:
 
     Each restore starts an epoch higher than any in the archive. Raises `StorageError`.
     """
+    from paxos_ray.storage.archives.layout import files, folders
+
     later_epoch = next_epoch(file.reach.government for file in plan.returning)
     return any(
         file.position.government >= later_epoch for folder in folders(url) for file in files(folder)
@@ -56,6 +57,7 @@ def has_later_restore(url: str, plan: RestartPlan) -> bool:
 
 def is_outdated(url: str, history: LaunchHistory, plan: RestartPlan) -> bool:
     """Return whether the archive has entries missing from these files. Raises `StorageError`."""
+    from paxos_ray.storage.archives.layout import folders, spans_in
     from paxos_ray.storage.archives.writer import last_launch_in
 
     own = [folder for folder in folders(url) if root_of(folder.republic) == root_of(plan.republic)]

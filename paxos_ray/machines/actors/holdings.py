@@ -1,4 +1,4 @@
-"""Tracks the keys or runs that each holder retains. See `schema.holders`."""
+"""Tracks the keys or runs that each holder retains. See `schema.retention_rows`."""
 
 from collections import deque
 from collections.abc import Iterator

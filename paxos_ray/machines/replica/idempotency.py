@@ -8,9 +8,9 @@
 4. Keys are never evicted to free space. While the stored keys fill `CAPACITY_BYTES`, calls with new
    keys fail with `TooManyKeys`. A stored island has no such limit, but those calls fail with
    `IslandFull` while it is full.
-5. A step's key does not expire while the step retains it (see `actors.schema.holders`). Even after
-   that, an abandoned attempt may still make the call, so the key stays for `GUARD_MS`. A large
-   result is dropped for that period.
+5. A step's key does not expire while the step retains it (see `actors.schema.retention_rows`). Even
+   after that, an abandoned attempt may still make the call, so the key stays for `GUARD_MS`. A
+   large result is dropped for that period.
 6. A user-supplied key for a signal is stored with the run instead (see `actors.runs.journals`).
    If its time to live exceeds an hour, it is stored in both places.
 7. An erased actor's key keeps its expiration time but loses its digest and result. A later call
@@ -34,7 +34,8 @@ from paxos_ray.machines.actors.calls import unwrapped
 from paxos_ray.machines.actors.holdings import Holdings
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER, LargeReplies, key_of_result
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED, alias_of, is_hashed
-from paxos_ray.machines.actors.schema.holders import RESULT_GONE, holder_in
+from paxos_ray.machines.actors.schema.retention_rows import RESULT_GONE, holder_in
+from paxos_ray.machines.actors.schema.rows import PRESENT, Number
 from paxos_ray.machines.actors.schema.signal_rows import signalled_run
 from paxos_ray.machines.actors.schema.turn_keys import Stamp, is_turn_key
 from paxos_ray.machines.actors.store import ActorStore
@@ -58,10 +59,9 @@ from paxos_ray.machines.operations import (
     is_same_call,
     without_key,
 )
-from paxos_ray.machines.replica.retired_keys import RETIRED_PER_ENTRY, RetiredKeys
 from paxos_ray.machines.replies import ERROR, OK, REPEATED, RESULT, Reply
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, natural
-from paxos_ray.machines.standard.table import Table
+from paxos_ray.machines.standard.table import Table, span
 from paxos_ray.machines.stored.tables import TablePlace
 from paxos_ray.machines.values.digest import canonical
 from paxos_ray.machines.values.paged_snapshot import Fields
@@ -483,3 +483,55 @@ def result_gone() -> TurnCancelled:
 
 def _error(error: Exception) -> Reply:
     return Reply(ERROR, describe(error))
+
+
+# -- retired keys --------------------------------------------------------------------------
+#
+# Tracks the idempotency keys of retired objects while they are being removed.
+#
+# An object may have millions of keys. They are treated as gone as soon as it is retired, and each
+# later log entry removes a batch. Meanwhile, a *successor* with the same name may store new keys.
+# These are interleaved with the old ones, so they are tracked until the old ones are gone.
+
+RETIRED_PER_ENTRY: Final = 200
+"""The maximum number of keys visited per removal step. Part of `Feature.RETIRED_KEYS`."""
+
+
+class RetiredKeys:
+    """The removal's progress. If `place` is given, successor keys are kept in a state file."""
+
+    def __init__(self, place: TablePlace | None) -> None:
+        self.next_keys: dict[str, str] = {}
+        """The key at which removal resumes, for each object that may have keys left."""
+        self._of_successors: Table[tuple[str, str], Number] = Table(
+            Number, place=place, large_ranges=True
+        )
+
+    def begin(self, name: str) -> None:
+        """Mark all keys stored under this name for removal."""
+        if name in self.next_keys:
+            self.finish(name)
+        self.next_keys[name] = ""
+
+    def finish(self, name: str) -> None:
+        """End the removal. All remaining keys under this name belong to a successor."""
+        del self.next_keys[name]
+        self._of_successors.clear(*span(name))
+
+    def give_to_successor(self, name: str, key: str) -> None:
+        """Record that a key was stored after its object's name was retired."""
+        self._of_successors.put((name, key), PRESENT)
+
+    def is_of_successor(self, name: str, key: str) -> bool:
+        """See `give_to_successor`."""
+        return self._of_successors.get((name, key)) is not None
+
+    def frozen(self) -> tuple[dict[str, str], Any]:
+        """Return a copy for a snapshot."""
+        return self.next_keys.copy(), self._of_successors.frozen()
+
+    def load(self, snapshot: Any) -> None:
+        """Populate a new instance from the pickled result of `frozen`."""
+        next_keys, of_successors = snapshot
+        self.next_keys = dict(next_keys)
+        self._of_successors.load(of_successors)

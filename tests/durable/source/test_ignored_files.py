@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from paxos_ray import InvalidClass, Source
-from paxos_ray.durable.source.ignored_files import IgnoredFiles
+from paxos_ray.durable.source.file_search import IgnoredFiles
 from paxos_ray.durable.source.selection import select_files
 from paxos_ray.machines.user_code import user_modules
 from tests.durable.source.pinned import orders

@@ -34,9 +34,8 @@ from paxos_ray.machines.operations import (
     with_key,
 )
 from paxos_ray.machines.replica import idempotency
-from paxos_ray.machines.replica.idempotency import KEY_BYTES
+from paxos_ray.machines.replica.idempotency import KEY_BYTES, RETIRED_PER_ENTRY
 from paxos_ray.machines.replica.replica import Replica
-from paxos_ray.machines.replica.retired_keys import RETIRED_PER_ENTRY
 from paxos_ray.machines.replies import ERROR
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY
 from paxos_ray.machines.user_code.by_value import pack

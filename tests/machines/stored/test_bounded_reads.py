@@ -11,8 +11,8 @@ from paxos_ray.machines.actors.schema.item_rows import EVERYTHING
 from paxos_ray.machines.actors.schema.run_rows import SIGNAL_RUN, RunRecord, RunRow
 from paxos_ray.machines.errors import InvalidSnapshot
 from paxos_ray.machines.operations import encode_pass, with_key
+from paxos_ray.machines.replica.idempotency import RETIRED_PER_ENTRY
 from paxos_ray.machines.replica.replica import Replica
-from paxos_ray.machines.replica.retired_keys import RETIRED_PER_ENTRY
 from paxos_ray.machines.replies import ERROR, OK
 from paxos_ray.machines.stored.changes import DELETED
 from paxos_ray.machines.stored.rows import StoredRows

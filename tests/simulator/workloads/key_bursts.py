@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.operations import REGISTRY, Operation, encode_batch, encode_stored, with_key
-from paxos_ray.machines.replica.retired_keys import RETIRED_PER_ENTRY
+from paxos_ray.machines.replica.idempotency import RETIRED_PER_ENTRY
 from tests.simulator.workloads.actor_island import ActorIsland, Session
 from tests.simulator.world.monitor import Violation
 

@@ -17,12 +17,15 @@ from paxos_ray.machines.actors.calls import Store, StoreReader, wire_name
 from paxos_ray.machines.actors.runs.values import LENT, PACKS, REFERENCES_MAP, key_of_value
 from paxos_ray.machines.actors.schema.item_rows import (
     END,
+    NONCE_BYTES,
+    PACKED,
     ItemsPage,
     ItemsRow,
     PageRequest,
+    Pointer,
     StoredItem,
+    Survivors,
 )
-from paxos_ray.machines.actors.schema.pack_rows import NONCE_BYTES, PACKED, Pointer, Survivors
 from paxos_ray.machines.actors.schema.rows import named, plain_row
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.operations import Operation, split_fields

@@ -21,8 +21,8 @@ from paxos_ray.durable.workflows.journal import Entry, OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, wire_name
 from paxos_ray.machines.actors.schema.answers import MailPage
-from paxos_ray.machines.actors.schema.holders import holder_of_run, with_holder
 from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.retention_rows import holder_of_run, with_holder
 from paxos_ray.machines.actors.schema.rows import FAILED, Commit, fields_of, parser_of
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,

@@ -24,8 +24,7 @@ from paxos_ray.machines.actors.schema.erasure_rows import (
     alias_of,
     is_hashed,
 )
-from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, ItemsRow, size_of
-from paxos_ray.machines.actors.schema.pack_rows import PACKED
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, PACKED, ItemsRow, size_of
 from paxos_ray.machines.actors.schema.rows import (
     AFTER,
     CANCEL,

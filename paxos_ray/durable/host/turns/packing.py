@@ -11,12 +11,14 @@ from typing import NamedTuple
 from zlib import crc32
 
 from paxos_ray.durable.collections.table import ItemChanges, Ranges
-from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, StoredItem, size_of
-from paxos_ray.machines.actors.schema.pack_rows import (
+from paxos_ray.machines.actors.schema.item_rows import (
+    ITEM_BYTES,
     PACK_HEADER,
     POINTER_BYTES,
     Pointer,
+    StoredItem,
     Survivors,
+    size_of,
 )
 
 

@@ -59,7 +59,7 @@ from paxos_ray.durable.host.turns.scheduler import Scheduler
 from paxos_ray.durable.host.turns.suspicious_turns import SuspiciousTurns
 from paxos_ray.durable.host.turns.turn_results import CALLS, STARTS, Outcome, TurnKind
 from paxos_ray.durable.host.turns.waits import Wait
-from paxos_ray.machines.actors.schema.idle_rows import keep_ms_of
+from paxos_ray.machines.actors.schema.retention_rows import keep_ms_of
 from paxos_ray.machines.actors.schema.rows import CREATIONS, HANDLED, AttemptRow
 from paxos_ray.machines.actors.schema.run_rows import FAILED
 from paxos_ray.machines.errors import TurnCancelled

@@ -6,7 +6,7 @@ copying turn is cancelled. See `host.queries`.
 
 import asyncio
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from copy import copy as shallow_copy
 from functools import partial
 from typing import Any, Final
@@ -25,9 +25,10 @@ from paxos_ray.durable.runtime.replay.checked_replay import CheckedReplay, after
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.state.actor_loading import with_changes
 from paxos_ray.durable.runtime.workers import timeout_suspended
-from paxos_ray.durable.states.state_buffers import stored_state
-from paxos_ray.durable.states.state_copies import StateCopier, copy_limit
-from paxos_ray.durable.states.state_splitting import Packed
+from paxos_ray.durable.states.actor_class import ActorClass
+from paxos_ray.durable.states.state_buffers import Buffers, stored_state
+from paxos_ray.durable.states.state_pickling import as_state
+from paxos_ray.durable.states.state_splitting import BuffersTooLarge, Packed, PickleTooLarge
 from paxos_ray.durable.workflows.journal import BEGIN, Misfit
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.durable.workflows.replay.history import History
@@ -35,6 +36,8 @@ from paxos_ray.machines.actors.schema.item_rows import EVERYTHING, ItemsPage, Pa
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import CannotSnapshot, TooLarge, TurnCancelled, format_error
 from paxos_ray.machines.user_code.applications import turn_imports
+from paxos_ray.machines.user_code.reducer import Reduce
+from paxos_ray.machines.user_code.reductions.common import attributes_of
 
 _CHANGES_PER_PAGE: Final = 1_000  # reading one item must not load everything a run added
 
@@ -248,3 +251,85 @@ def _read_changed(read: _Read, outcome: Outcome, request: PageRequest) -> ItemsP
                 end = changes.keys[low + _CHANGES_PER_PAGE]
     page = ItemsPage(start, end, [], []) if is_new else read(request._replace(start=start, end=end))
     return with_changes(page, number, outcome)
+
+
+# -- state copies --------------------------------------------------------------------------
+#
+# Pickles the actor of an open run, for a live query.
+#
+# `ActorClass.pack` removes the transient attributes from an actor while it pickles it. That is safe
+# after a turn, but the steps of an open run may be using the actor in other threads. So here the
+# actor stays untouched, and the transient attributes are left out of its reduction instead.
+
+
+class StateCopier:
+    """Pickles the state of `actor`, up to `most_bytes`. `reduce` replaces the reducer of `code`."""
+
+    def __init__(self, code: ActorClass, actor: Any, reduce: Reduce, most_bytes: int) -> None:
+        self._code = code
+        self._actor = actor
+        self._reduce = reduce
+        self._most_bytes = most_bytes
+
+    def pack(self, earlier: Buffers | None) -> Packed:
+        """See `ActorClass.pack`. Buffers do not count toward the limit."""
+        splitter = self._code.splitter
+        split = partial(
+            splitter.pack, self._reduce_part, earlier, None, most_bytes=self._most_bytes
+        )
+        try:
+            packed = None
+            # Use the same form that a turn would produce, so a query can quickly tell that it
+            # changed nothing.
+            if self._code.has_only_attributes:
+                packed = splitter.pack_plain(self._attributes(), earlier, self._most_bytes)
+            return packed or as_state(split, self._actor)
+        except BuffersTooLarge as error:
+            raise TooLarge(str(error)) from None
+        except PickleTooLarge:
+            why = f"it is too large{self._advice()}. {copy_limit(self._most_bytes)}"
+            raise TooLarge(why) from None
+        except BaseException as error:  # noqa: BLE001 - pickling can raise anything
+            raise CannotSnapshot(format_error(error) + self._advice()) from None
+
+    def _attributes(self) -> Any:
+        return _without(self._code.transients, attributes_of(self._actor))
+
+    def _reduce_part(self, value: Any) -> tuple[Any, ...] | None:
+        reduced = self._reduce(value)
+        transients = self._code.transients
+        if value is not self._actor or not transients:
+            return reduced
+        make, arguments, *rest = reduced or value.__reduce_ex__(5)
+        if rest:  # the third item of a reduction is the object's state
+            rest[0] = _without(transients, rest[0])
+        return make, arguments, *rest
+
+    def _advice(self) -> str:
+        """Return a hint naming the first attribute that cannot be pickled within the limit."""
+        measure = partial(
+            self._code.splitter.pickle_size, self._reduce_part, most_bytes=self._most_bytes
+        )
+        for name, attribute in self._attributes().items():
+            try:
+                as_state(measure, attribute)
+            except BaseException:  # noqa: BLE001 - pickling can raise anything
+                return (
+                    f". The cause is `self.{name}`: keep it in a local variable, or declare it "
+                    "with @paxos_ray.transient"
+                )
+        return ""
+
+
+def copy_limit(most_bytes: int) -> str:
+    """Return the sentence that explains the size limit of a copy."""
+    return f"The limit is a quarter of cache_bytes, {most_bytes:,}"
+
+
+def _without(transients: Container[str], state: Any) -> Any:
+    """Return a `__getstate__` result without the given attributes."""
+    if type(state) is tuple and state:  # (attributes, slots)
+        return _without(transients, state[0]), *state[1:]
+    if type(state) is not dict:
+        return state
+    return {name: value for name, value in state.copy().items() if name not in transients}

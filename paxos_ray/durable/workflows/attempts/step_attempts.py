@@ -18,8 +18,8 @@ from paxos_ray.durable.workflows.attempts.undo_steps import UndoSteps, runs_pass
 from paxos_ray.durable.workflows.journal import Entry, OutputRow
 from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.steps import Attempt, DetachedCallees, Event, Step, apply_retry_on
-from paxos_ray.machines.actors.schema.holders import STEP
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.schema.retention_rows import STEP
 from paxos_ray.machines.actors.schema.step_rows import CLEAR, END, RESET, SAVE, StepOrder
 
 

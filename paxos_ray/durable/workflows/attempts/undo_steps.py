@@ -16,8 +16,8 @@ from paxos_ray.durable.workflows.replay.step_identity import objects_in
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.steps import Attempt, Callees, ForeignCallees, Step, WatchedWork
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
-from paxos_ray.machines.actors.schema.holders import with_holder
 from paxos_ray.machines.actors.schema.keys import encode_key
+from paxos_ray.machines.actors.schema.retention_rows import with_holder
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.context import current_context
 from paxos_ray.wire.errors import PaxosError

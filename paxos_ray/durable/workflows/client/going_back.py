@@ -23,8 +23,8 @@ from paxos_ray.durable.workflows.reports import RunHistory, read_entries, read_r
 from paxos_ray.durable.workflows.steps import tag_of_step
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
-from paxos_ray.machines.actors.schema.holders import tag_of
 from paxos_ray.machines.actors.schema.keys import decode_key, encode_key
+from paxos_ray.machines.actors.schema.retention_rows import tag_of
 from paxos_ray.machines.actors.schema.run_rows import FAILED
 from paxos_ray.machines.errors import WrongRunState
 from paxos_ray.machines.standard.base import PAGE_ENTRIES

@@ -11,7 +11,7 @@ from typing import Final
 
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.handles.idempotency import IdempotencyKey
-from paxos_ray.machines.actors.schema.holders import tag_of
+from paxos_ray.machines.actors.schema.retention_rows import tag_of
 from paxos_ray.machines.actors.schema.run_rows import topic
 
 REQUEST_MARK: Final = "\x00request\x00"

@@ -9,7 +9,7 @@ from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.reports import read_entries, read_record
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
-from paxos_ray.machines.actors.schema.holders import tag_of
+from paxos_ray.machines.actors.schema.retention_rows import tag_of
 from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptRecord
 

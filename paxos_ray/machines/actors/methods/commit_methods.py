@@ -23,22 +23,23 @@ from paxos_ray.machines.actors.schema.dependency_rows import CANCELLATION_RECEIV
 from paxos_ray.machines.actors.schema.family_rows import (
     Parent,
 )
-from paxos_ray.machines.actors.schema.holders import (
-    STEP,
-    holder_in,
-    id_of_keyed_run,
-)
 from paxos_ray.machines.actors.schema.item_rows import (
     ITEMS,
+    PACKED,
     ItemsRow,
+    pack_of,
 )
 from paxos_ray.machines.actors.schema.limit_rows import (
     PROCESSES,
     PermitRow,
     Refusals,
 )
-from paxos_ray.machines.actors.schema.pack_rows import PACKED, pack_of
 from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER
+from paxos_ray.machines.actors.schema.retention_rows import (
+    STEP,
+    holder_in,
+    id_of_keyed_run,
+)
 from paxos_ray.machines.actors.schema.rows import FAILED as ATTEMPT_FAILED
 from paxos_ray.machines.actors.schema.rows import (
     NO_CALLER,

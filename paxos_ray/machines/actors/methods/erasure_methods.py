@@ -29,9 +29,8 @@ from paxos_ray.machines.actors.schema.erasure_rows import (
     key_of_erased_run,
 )
 from paxos_ray.machines.actors.schema.family_rows import id_of_delayed
-from paxos_ray.machines.actors.schema.holders import RUN_HOLDER_LENGTH, tag_of_run
 from paxos_ray.machines.actors.schema.keys import slot_of
-from paxos_ray.machines.actors.schema.retention_rows import KEEP_RUNS
+from paxos_ray.machines.actors.schema.retention_rows import KEEP_RUNS, RUN_HOLDER_LENGTH, tag_of_run
 from paxos_ray.machines.actors.schema.rows import NO_CALLER, Plain, StateRow, parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRecord
 from paxos_ray.machines.context import Context

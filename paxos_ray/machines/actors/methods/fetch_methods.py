@@ -23,13 +23,13 @@ from paxos_ray.machines.actors.schema.answers import (
     StoredResult,
 )
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
-from paxos_ray.machines.actors.schema.holders import holder_in
 from paxos_ray.machines.actors.schema.item_rows import (
     ITEM_BYTES,
     PAGE_REQUEST,
     PageRequest,
 )
 from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.retention_rows import holder_in
 from paxos_ray.machines.actors.schema.rows import (
     CREATIONS,
     Mail,

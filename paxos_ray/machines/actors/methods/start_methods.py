@@ -30,10 +30,10 @@ from paxos_ray.machines.actors.schema.family_rows import (
     PARENT,
     Parent,
 )
-from paxos_ray.machines.actors.schema.holders import (
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.retention_rows import (
     RUN_HOLDER_LENGTH,
 )
-from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import (
     NO_TIMER,
     Delivery,

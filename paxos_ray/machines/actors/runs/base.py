@@ -18,13 +18,13 @@ from paxos_ray.machines.actors.runs.steps import ActorSteps
 from paxos_ray.machines.actors.runs.timer_runs import TimerRuns
 from paxos_ray.machines.actors.runs.versions import RunVersions
 from paxos_ray.machines.actors.schema.family_rows import ParentId
-from paxos_ray.machines.actors.schema.holders import (
+from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
+from paxos_ray.machines.actors.schema.retention_rows import (
     RUN_HOLDER_LENGTH,
     TAG_LENGTH,
     holder_of_run,
     tag_of,
 )
-from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
 from paxos_ray.machines.actors.schema.run_rows import (
     BLOCKED,
     PAUSED,

@@ -39,8 +39,8 @@ from paxos_ray.machines.actors.schema.dependency_rows import (
 )
 from paxos_ray.machines.actors.schema.failure_messages import PINNED_MARK, handler_in
 from paxos_ray.machines.actors.schema.family_rows import MAX_ANCESTORS, Link, Parent
-from paxos_ray.machines.actors.schema.holders import holder_of_run
 from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.retention_rows import holder_of_run
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
     COMPLETED,

@@ -15,10 +15,12 @@ memory, so the store and the host cooperate:
 
 from typing import Any, Final
 
-from paxos_ray.machines.actors.schema.idle_rows import Watch, keep_ms_of, slack_ms
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.retention_rows import (
     KEEP_IDLE_ACTORS,
+    Watch,
+    keep_ms_of,
+    slack_ms,
 )
 from paxos_ray.machines.actors.schema.rows import (
     IDLE,

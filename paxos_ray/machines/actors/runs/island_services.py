@@ -10,7 +10,7 @@ from paxos_ray.machines.actors.holdings import Holdings
 from paxos_ray.machines.actors.runs.values import LargeReplies, RunValues
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
 from paxos_ray.machines.actors.schema.family_rows import ParentId
-from paxos_ray.machines.actors.schema.holders import TAG_LENGTH, holder_in
+from paxos_ray.machines.actors.schema.retention_rows import TAG_LENGTH, holder_in
 from paxos_ray.machines.actors.schema.turn_keys import Anchor, SpentRow, TurnKeyAnswer
 from paxos_ray.machines.actors.turns.uploads import Uploads
 from paxos_ray.machines.context import ClockSetting, Context

@@ -15,7 +15,6 @@ from typing import Final
 from paxos_ray.machines.actors.runs.island_services import IslandServices
 from paxos_ray.machines.actors.runs.values import digest_in, stored_keys
 from paxos_ray.machines.actors.schema.erasure_rows import alias_of, is_hashed
-from paxos_ray.machines.actors.schema.holders import RUN_HOLDER_LENGTH, holder_in, tag_of
 from paxos_ray.machines.actors.schema.request_rows import (
     MIN_REPLY_TTL_MS,
     OpenRequest,
@@ -23,6 +22,7 @@ from paxos_ray.machines.actors.schema.request_rows import (
     key_tag_in,
     reply_topic,
 )
+from paxos_ray.machines.actors.schema.retention_rows import RUN_HOLDER_LENGTH, holder_in, tag_of
 from paxos_ray.machines.actors.schema.rows import Number, Plain, parser_of
 from paxos_ray.machines.actors.schema.run_rows import (
     MAX_EVENT_REPLY_BYTES,

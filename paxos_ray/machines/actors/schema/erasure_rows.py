@@ -6,7 +6,7 @@ All of this is part of `Feature.ERASURE` or `Feature.ERASED_WORK`.
 import re
 from typing import Final, NamedTuple
 
-from paxos_ray.machines.actors.schema.holders import tag_of, tag_of_run
+from paxos_ray.machines.actors.schema.retention_rows import tag_of, tag_of_run
 from paxos_ray.machines.actors.schema.rows import Plain
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from paxos_ray.machines.actors.schema.holders import TAG_LENGTH, tag_of
+from paxos_ray.machines.actors.schema.retention_rows import TAG_LENGTH, tag_of
 
 MIN_REPLY_TTL_MS: Final = 60_000
 """A reply is stored at least this long, so that its waiting caller can read it."""

@@ -1,8 +1,8 @@
-"""Rows for `runs.journals` and `turns.signal_backlogs`, and signal detection."""
+"""Rows for `runs.journals` and `turns.mail`, and signal detection."""
 
 from typing import NamedTuple
 
-from paxos_ray.machines.actors.schema.holders import tag_of_run
+from paxos_ray.machines.actors.schema.retention_rows import tag_of_run
 from paxos_ray.machines.actors.schema.run_rows import SIGNAL_RUN, RunKey
 from paxos_ray.machines.errors import TooManyMessages
 from paxos_ray.machines.operations import Operation

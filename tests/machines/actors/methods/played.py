@@ -6,8 +6,8 @@ from typing import Any
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import MailPage
 from paxos_ray.machines.actors.schema.dependency_rows import RunDependencies
-from paxos_ray.machines.actors.schema.holders import holder_of_run
 from paxos_ray.machines.actors.schema.keys import SLOTS, slot_of
+from paxos_ray.machines.actors.schema.retention_rows import holder_of_run
 from paxos_ray.machines.actors.schema.rows import HANDLED, Mail, TimerRow
 from paxos_ray.machines.actors.schema.run_rows import (
     RUNNING,

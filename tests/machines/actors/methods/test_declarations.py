@@ -11,7 +11,7 @@ from paxos_ray.machines.actors.runs.open_requests import MAX_OPEN_REQUESTS
 from paxos_ray.machines.actors.runs.timer_runs import MAX_FAILED_OF_GROUP, MAX_FAILED_OF_TIMER
 from paxos_ray.machines.actors.schema.cron_rows import PARKED_MS
 from paxos_ray.machines.actors.schema.family_rows import MAX_ANCESTORS
-from paxos_ray.machines.actors.schema.idle_rows import MAX_KEEP_MS
+from paxos_ray.machines.actors.schema.retention_rows import MAX_KEEP_MS
 from paxos_ray.machines.actors.schema.run_rows import MAX_RUN_BYTES
 from paxos_ray.machines.actors.schema.search_rows import (
     BITMAP_RUNS,

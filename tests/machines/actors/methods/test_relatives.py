@@ -14,7 +14,12 @@ from paxos_ray.machines.actors.schema.dependency_rows import (
     WAS_CANCELLED,
     RunDependencies,
 )
-from paxos_ray.machines.actors.schema.holders import STEP, id_of_keyed_run, tag_of, with_holder
+from paxos_ray.machines.actors.schema.retention_rows import (
+    STEP,
+    id_of_keyed_run,
+    tag_of,
+    with_holder,
+)
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     CANCELLED,
