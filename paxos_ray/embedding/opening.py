@@ -49,8 +49,6 @@ def start_citizen(
     Raises `StorageError` or `NotAdmitted`, or `MissingFiles` if there is no island and `create` is
     False.
     """
-    from paxos_ray.island.archives.access import check_archive
-
     directory = Path(str(settings.storage))
     with as_folder_error(directory):
         plan = folder.plan_alone(settings.island, directory, folder.own_files(directory))
@@ -63,6 +61,8 @@ def start_citizen(
         if not create:
             raise folder.not_stored(settings.island, directory)
         if settings.archive is not None:
+            from paxos_ray.island.archives.access import check_archive
+
             check_archive(settings, on_nodes=False)
         log_creation(settings)
         republic = uuid.uuid4().hex

@@ -14,13 +14,15 @@ import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import blake2b
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from paxos_ray.lines import local
 from paxos_ray.lines.handshake import KEY_BYTES
-from paxos_ray.lines.line import Line
 from paxos_ray.storage.owner import Owner
 from paxos_ray.system.files import peer_user
+
+if TYPE_CHECKING:
+    from paxos_ray.lines.line import Line
 
 _FOLDER_PREFIX = "paxos-ray-owner-"
 _SOCKET_NAME = "socket"
@@ -93,6 +95,8 @@ async def open_line(address: Address, limit_s: float) -> Line | None:
     if os.geteuid() != 0 and not is_trusted(connection):
         connection.close()
         return None
+    from paxos_ray.lines.line import Line
+
     line = Line(("", 0, address.key))
     with suppress(OSError):
         await asyncio.get_running_loop().create_unix_connection(lambda: line, sock=connection)

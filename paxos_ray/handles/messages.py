@@ -6,7 +6,7 @@ from typing import Any
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.steps import DefaultLimit
 from paxos_ray.handles.identified import Comparable
@@ -133,7 +133,7 @@ class Messages(Comparable):
         return target, arguments, {}
 
     def _unpack(self, payload: bytes) -> tuple[Any, dict[str, Any]]:
-        with suppress(Exception), HomeClientScope(self._client):  # a class may be missing here
+        with suppress(Exception), home.set(self._client):  # a class may be missing here
             args, kwargs = unpack(payload)
             return args, kwargs
         return None, {}

@@ -47,8 +47,8 @@ class Program(NamedTuple):
 
 PROGRAMS = {
     "definition": Program("from paxos_ray import workflow, step", 135, "client.client"),
-    "call": Program(CALL, 635, "durable.workflows.execution durable.workflows.run"),
-    "run": Program(RUN, 690),
+    "call": Program(CALL, 625, "durable.workflows.execution durable.workflows.run"),
+    "run": Program(RUN, 680),
 }
 
 

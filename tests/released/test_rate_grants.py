@@ -6,7 +6,7 @@
 import pickle
 from pathlib import Path
 
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 
 FILE = Path(__file__).parent / "rate-grants-1" / "grant.pickle"
 
@@ -18,6 +18,6 @@ def acquire(island):
 
 def test_a_stored_grant_is_settled(paxos_island):
     llm, _ = acquire(paxos_island)
-    with HomeClientScope(paxos_island._client):
+    with home.set(paxos_island._client):
         pickle.loads(FILE.read_bytes()).settle({"tokens": 30})
     assert llm.available(7) == {"requests": 4, "tokens": 70}

@@ -19,7 +19,7 @@ from paxos_ray.client import program_waits
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.flow_control import in_event_loop
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver, value_for
 from paxos_ray.client.steps import current_step, task_of_step, waiting_writes
@@ -328,7 +328,7 @@ class ActorCaller:
             key, id = pickle.loads(reply.removeprefix(RUN_STARTED))
             spawn(self._await_run(response, key, id))
         else:
-            with HomeClientScope(self._client):
+            with home.set(self._client):
                 deliver(response, decode_reply(reply))
 
     async def _await_run(self, response: Response[Any], key: str, id: str) -> None:
@@ -371,7 +371,7 @@ class ActorCaller:
             response.set_error(error)
 
     def _read_large(self, response: Response[Any], reply: bytes) -> Any:
-        with HomeClientScope(self._client):
+        with home.set(self._client):
             return value_for(response, decode_reply(expand(self._client, reply)))
 
 

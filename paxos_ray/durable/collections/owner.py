@@ -13,8 +13,6 @@ from functools import partial
 from typing import Any, Protocol
 
 from paxos_ray.durable.collections.base import DurableCollection, Reference
-from paxos_ray.durable.collections.dict import DurableDict
-from paxos_ray.durable.collections.list import DurableList
 from paxos_ray.durable.collections.table import ItemChanges, ItemTable
 from paxos_ray.machines.actors.schema.item_rows import (
     EVERYTHING,
@@ -107,6 +105,9 @@ class ActorCollections:
         """Return the referenced collection. State copies made for checks share the same one."""
         number = reference.number
         if number not in self.known:
+            from paxos_ray.durable.collections.dict import DurableDict
+            from paxos_ray.durable.collections.list import DurableList
+
             made: DurableCollection = DurableList() if reference.kind == "list" else DurableDict()
             made._table = ItemTable(self, number)
             made._first = reference.first

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from io import BytesIO
 from typing import Any, NoReturn
 
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.machines.classes.decorators import ARGUMENT_BYTES
 from paxos_ray.machines.classes.deployed_class import argument_size
 from paxos_ray.machines.classes.running_method import in_replicated_method, in_workflow
@@ -78,7 +78,7 @@ def pack_arguments(
         if not kwargs and ATOMS.issuperset(map(type, args)):
             payload = pickle.dumps(arguments, 5)
         else:
-            with HomeClientScope(client):
+            with home.set(client):
                 payload = plain_pickle(arguments) or b""
                 if not payload:
                     buffer = None if max_bytes is None else LimitedBuffer(max_bytes)

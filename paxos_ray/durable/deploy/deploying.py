@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, cast
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors, serves_current_code
 from paxos_ray.durable.calling.descriptions import about
 from paxos_ray.durable.calling.port import call_store, note_use
@@ -136,7 +136,7 @@ class _Deployer:
         name = self._name
         before = read_group(client, name)
         code, files = self._describe(before, limit_s)
-        with HomeClientScope(client):
+        with home.set(client):
             arguments = PassedArguments.of(self._wanted, code)
         migrations = self._wanted.migrations
         is_intended = self._plan is not None or (migrations.downgrade and not migrations.is_implied)
@@ -150,7 +150,7 @@ class _Deployer:
             warn_of_dotenv(name, variables)
         cls = self._wanted.cls
         if files is None:
-            with HomeClientScope(client):
+            with home.set(client):
                 warn(name, pickle_warnings(cls, code, None if self._own_hosts else variables))
         warn(name, field_warnings(cls))
         warn(name, ray_feature_warnings(self._given_class))
@@ -197,7 +197,7 @@ class _Deployer:
         wanted = self._wanted
         if wanted.source or group.deployment["fingerprint"] != passed.code["fingerprint"]:
             return False
-        with HomeClientScope(self._client):
+        with home.set(self._client):
             return passed.is_repeated_by(wanted.cls, wanted.args, wanted.kwargs)
 
     def _variables_of_hosts(self, group: Group | None) -> set[str]:
@@ -347,7 +347,7 @@ class _Deployer:
             or (source_of(code) is not None and (program.cls, program.code) == (wanted.cls, code))
         )
         if program is None or not is_same:
-            with HomeClientScope(self._client):
+            with home.set(self._client):
                 program = ProgramCode(wanted.cls, wanted.args, wanted.kwargs, code)
         self._own_hosts.offer_code(self._name, program)
 

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, Self, cast
 from weakref import ref
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.code.code_reader import digest_of, unwrap
@@ -198,7 +198,7 @@ def describe(
     is_for_program = program_hosts(client, cls) is not None
     arguments = tuple(wanted.args), dict(wanted.kwargs)
     choice = CodeChoice(client, name, current, cls, *arguments, is_for_program)
-    with HomeClientScope(client):
+    with home.set(client):
         code, files = described = choice.describe(checked_source(wanted.source))
     if files is None:
         return described
@@ -238,7 +238,7 @@ def with_stored_fingerprint(
     """
     if source_of(code) is not None:
         return code
-    with HomeClientScope(client):
+    with home.set(client):
         stored = deployment.stored_version(current, code, wanted.cls, wanted.args, wanted.kwargs)
     # These two fields have the fingerprint as their only key.
     if shapes := code.get("shapes"):
@@ -275,7 +275,7 @@ def successor(
         refuse_changed_class_attributes(wanted.cls)
     failed_migrations = () if group is None else group.summary["failed migrations"]
     settings = wanted.deployed_settings
-    with HomeClientScope(client):
+    with home.set(client):
         if is_new_code:
             # Another Python's fingerprints differ even for the same code.
             is_comparable = current is None or current["python"] == code["python"]

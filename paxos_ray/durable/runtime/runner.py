@@ -21,7 +21,7 @@ from threading import get_ident
 from typing import Any
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import HomeClientScope, IslandId, OwnIslands
+from paxos_ray.client.home import IslandId, OwnIslands, home
 from paxos_ray.client.steps import Repeat, repeats
 from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.calling.call_keys import MethodKeys
@@ -342,7 +342,7 @@ class Runner:
             reply = plain_pickle(result)
             if reply is None:
                 buffer = LimitedBuffer(limit)  # an array or a collection can be arbitrarily large
-                with HomeClientScope(self._client):
+                with home.set(self._client):
                     reply = pack(result, reduce=self._reduce_result, buffer=buffer)
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
             if buffer is not None and buffer.is_exceeded:

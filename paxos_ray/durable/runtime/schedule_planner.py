@@ -8,7 +8,7 @@ from typing import Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.durable.calling.large_values import read_patiently
 from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.durable.data.cron import Cron, Plan, is_outdated, latest_times, plan_next
@@ -61,7 +61,7 @@ class ScheduleReader:
     def digest_arguments(self, payload: bytes) -> bytes:
         """See `StoredSchedules`."""
         try:
-            with HomeClientScope(self._client):
+            with home.set(self._client):
                 return equality_digest(*self._code.arguments(payload))
         except Exception:  # noqa: BLE001 - such arguments are equal only if their pickles are
             return payload

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.code.code_reader import remote_name
@@ -141,7 +141,7 @@ def _reduce_result(code: ActorClass, part: Any) -> tuple[Any, ...] | None:
 def _pack_with_classes(client: Client, value: Any, reduce: Reduce = reduce_converted) -> bytes:
     """Pickle a value like a call argument, including class code that a reader may not have."""
     arguments: Any = (value,), {}
-    with HomeClientScope(client):
+    with home.set(client):
         return plain_pickle(arguments) or pack(arguments, reduce=reduce)
 
 

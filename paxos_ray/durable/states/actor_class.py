@@ -25,7 +25,7 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.durable.calling.large_values import expand
 from paxos_ray.durable.calling.waiters import Arguments
 from paxos_ray.durable.code.deployment import check_constructor, functions_of
@@ -288,10 +288,10 @@ class ActorClass:
         self, loader: StateLoader, state: bytes, migrate: Callable[[Any], Any] | None, is_copy: bool
     ) -> Any:
         if migrate is None:
-            with HomeClientScope(self.client):
+            with home.set(self.client):
                 value = as_state(loader.load_complete, state)
             return actor_from(value, self.cls, self.has_only_attributes, is_copy)
-        with HomeClientScope(self.client):
+        with home.set(self.client):
             value = as_state(loader.load, state)
         collections = current_collections.get()
         collections.migration = loader  # items that the migration reads may be incomplete too
@@ -309,7 +309,7 @@ class ActorClass:
         (state, buffers), (new_state, new_buffers) = first, second
         old = self.load(state, generation, is_copy=True, buffers=buffers)
         new = self.load(new_state, self.generation, is_copy=True, buffers=new_buffers)
-        with HomeClientScope(self.client):
+        with home.set(self.client):
             return as_state(state_digest, old) == as_state(state_digest, new)
 
     def largest_attribute(self, instance: Any) -> str:
@@ -327,7 +327,7 @@ class ActorClass:
             raise InvalidClass(
                 f"it was compiled by Python {migration.python}: pass it to island.actors again"
             )
-        with HomeClientScope(self.client), using(self.catalogue):
+        with home.set(self.client), using(self.catalogue):
             function: Callable[[Any], Any] = self._code.load_function(migration.packed)
         return function
 
@@ -390,7 +390,7 @@ class ActorClass:
             return pickle.loads(packed)
         loader = self.loader(generation, is_copy=False)
         loader.refuses_renames = self._refuses_renames
-        with HomeClientScope(self.client):
+        with home.set(self.client):
             value = loader.load_complete(packed)
         if self._refuses_renames and generation < self.types.since:
             self.types.check(value, generation)
@@ -411,7 +411,7 @@ class ActorClass:
                 raise
             except Exception:  # noqa: BLE001 - the method gets only its text
                 pass
-        with HomeClientScope(self.client):
+        with home.set(self.client):
             error = raised_here(packed, partial(unpack, catalogue=self.catalogue))
         if error is None:
             last_line = traceback.rpartition("\n")[2]
@@ -444,7 +444,7 @@ class ActorClass:
         loader = StateLoader(self.catalogue)
         loader.warn = self._warn
         loader.refuses_renames = self._refuses_renames
-        with HomeClientScope(self.client):
+        with home.set(self.client):
             value = loader.load_complete(pickled)
         if self._refuses_renames and self.types.since:
             self.types.check(value, generation=0)
@@ -462,7 +462,7 @@ class ActorClass:
 
         for name in self.transients:
             attributes_of(instance).pop(name, None)
-        with HomeClientScope(self.client):
+        with home.set(self.client):
             pack(instance, self.catalogue, check)  # only to visit all values
 
     def _reduce_without_items(self, value: Any) -> tuple[Any, ...] | None:
@@ -470,7 +470,7 @@ class ActorClass:
 
     def _checked_pickle(self, value: Any, reduce: Reduce | None = None) -> bytes:
         """Pickle a value and test-load it while the call can still be rolled back."""
-        with HomeClientScope(self.client):
+        with home.set(self.client):
             packed = pack(value, self.catalogue, reduce or self.reducer.reduce)
             self.test_load(packed)
         return packed

@@ -19,7 +19,7 @@ from io import BytesIO
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.table import ItemTable
 from paxos_ray.durable.data.values import MESSAGE_BYTES, plain_pickle, too_large
@@ -64,7 +64,7 @@ class ItemPickler:
                 value = pickle.loads(item.packed)
             else:
                 loader = self._loader(item, table, is_copy=False)
-                with HomeClientScope(self._client):
+                with home.set(self._client):
                     value = (loader.load if migration else loader.load_complete)(item.packed)
                 if migration is not None:
                     migration.take_over(loader)
@@ -88,7 +88,7 @@ class ItemPickler:
         classes: dict[str, bytes] = {}
         fast = ArrayItemPickler(partial(self._class.reducer.reduce, is_item=True))
         try:
-            with HomeClientScope(self._client):
+            with home.set(self._client):
                 for key, value in table.touched.items():
                     used: dict[str, bytes] = {}
                     plain = fast.pack(value)

@@ -13,7 +13,7 @@ from typing import Any, override
 from weakref import WeakKeyDictionary
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.durable.code.code_reader import digest_of
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.late_imports import changed_file_alarms
@@ -78,7 +78,7 @@ class PickledCode(LoadedCode):
         place = client.island, client.credentials.root, deployment["id"], deployment["version"]
         self._ids = RayIds(repr(place).encode() + deployment["code"], label)
         try:
-            with HomeClientScope(client):
+            with home.set(client):
                 self.cls = self._table.load(deployment["code"], self._ids)
                 own = self._load_other_classes()
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything

@@ -15,7 +15,7 @@ from itertools import count
 from typing import Any, Final, NoReturn
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.durable.data.buffer_index import CHUNK_BYTES
 from paxos_ray.durable.states.buffer_reducers import (
     BufferReducer,
@@ -95,7 +95,7 @@ class StateSplitter:
         views stay views (see `find_wholes`). Raises `BuffersTooLarge`, `PickleTooLarge` if the
         pickle exceeds `most_bytes`, or any error from pickling and loading.
         """
-        with HomeClientScope(self._client):
+        with home.set(self._client):
             file = self._dump(value, reduce, most_bytes, earlier is not None or self.is_enabled)
             if wholes is not None and file.wholes:
                 wholes |= file.wholes
@@ -111,7 +111,7 @@ class StateSplitter:
 
     def pickle_size(self, reduce: Reduce, value: Any, most_bytes: int | None = None) -> int:
         """Return the size of a value's pickle, without its out-of-band buffers. See `pack`."""
-        with HomeClientScope(self._client):
+        with home.set(self._client):
             return self._dump(value, reduce, most_bytes, self.is_enabled).tell()
 
     def _dump(self, value: Any, reduce: Reduce, most_bytes: int | None, splits: bool) -> _File:

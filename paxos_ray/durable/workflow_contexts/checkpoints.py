@@ -10,7 +10,7 @@ import pickle
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.durable.calling.call_keys import MAX_KEYS
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.workflow_contexts.key_limit import Budget
@@ -85,7 +85,7 @@ def value_digest(code: ActorClass, value: Any, payload: bytes) -> bytes:
     Equal checkpoint values can have different pickles, so `payload` is only a fallback.
     """
     try:
-        with HomeClientScope(code.client):
+        with home.set(code.client):
             return content_digest("", ([], {}), (value,), {})  # as the only argument of a call
     except Exception:  # noqa: BLE001 - the value can be pickled but not compared
         return blake2b(payload).digest()

@@ -7,7 +7,7 @@ keep one in an attribute, which live queries copy by pickling.
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.durable.data.protocol import encode_failure
 from paxos_ray.durable.data.values import too_large
 from paxos_ray.durable.workflows.activation.reaction import Answer
@@ -88,7 +88,7 @@ class RunRequest:
         if not isinstance(error, Exception):
             raise InvalidArgument(f"fail takes an exception, such as ValueError(…), not {error!r}")
         execution = self._execution()
-        with HomeClientScope(current_context.get().island._client):  # noqa: SLF001 - same package
+        with home.set(current_context.get().island._client):  # noqa: SLF001 - same package
             failure = raised(error)
         digest, type_name, message, trace, packed = failure.value
         if len(packed) > MAX_REPLY_BYTES:

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, Final
 
 from paxos_ray.client.flow_control import in_event_loop
-from paxos_ray.client.home import HomeClientScope, IslandId
+from paxos_ray.client.home import IslandId, home
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import TaskOrigin
 from paxos_ray.durable.calling.context_base import CallingStep, id_of_call, without_data
@@ -369,7 +369,7 @@ class StepCalls(ContextOfRun, CallingStep):
         method, args, kwargs = call
         version = self._version
         try:
-            with HomeClientScope(self._group.island._client):  # noqa: SLF001 - same package
+            with home.set(self._group.island._client):  # noqa: SLF001 - same package
                 handle_digest = digest_of(method)
                 own, forms = step_digests(handle_digest, args, kwargs, version >= Version.CONTENTS)
         except Exception as error:

@@ -18,7 +18,7 @@ from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import HomeClientScope, is_same_island
+from paxos_ray.client.home import home, is_same_island
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.durable.calling.context_base import current_parent
@@ -766,7 +766,7 @@ class RunFollower:
         keep = 0
         self.offset += dropped + 1
         if row.payload:  # an empty payload means that the step is restarting
-            with HomeClientScope(self._client):
+            with home.set(self._client):
                 (value,), keywords = unpack_result(row.payload)
             keep = keywords.get(KEEP)
         step = row.step or None

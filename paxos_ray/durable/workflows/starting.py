@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import log_once, origin_of_task, task_origin, warn_of_repeat
@@ -398,7 +398,7 @@ class RunStarter(NamedTuple):
             note_about(client, self.group, await waiter.ask(about_query(self.group)))
         parameters = about(client, self.group)["signatures"].get(self.method, ([], {}))
         try:
-            with HomeClientScope(client):
+            with home.set(client):
                 level, is_repeat = digest_level(client), is_repeated_step()
                 return payload, call_digest(self.method, parameters, args, kwargs, level, is_repeat)
         except Exception as error:

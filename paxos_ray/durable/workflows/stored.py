@@ -3,7 +3,7 @@
 from typing import Any
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.workflows.run import note_pickled
@@ -83,7 +83,7 @@ class Stored[T](Identified):
             NoQuorum: The island is unavailable.
         """
         pickled = self._read(limit_of(timeout_s))
-        with HomeClientScope(self._client):
+        with home.set(self._client):
             (value,), _ = unpack_result(pickled)
         return value  # type: ignore[no-any-return]
 

@@ -20,7 +20,7 @@ from types import CodeType, FrameType
 from typing import Any, Final, override
 from weakref import WeakKeyDictionary
 
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.host.slots import Turn
@@ -298,7 +298,7 @@ class _TracedRun(LoadedRun):
         if isinstance(first, Answer) and isinstance(second, Answer):
             if first.error or second.error:  # their tracebacks and messages can contain addresses
                 return bool(first.error and second.error)
-            with HomeClientScope(self.runner.island._client):
+            with home.set(self.runner.island._client):
                 return digest(unpack_result(first.reply)) == digest(unpack_result(second.reply))
         if isinstance(first, tuple) and isinstance(second, tuple):
             return len(first) == len(second) and all(map(self.has_same_values, first, second))

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.durable.code.import_guard import import_guard
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.runtime.diagnostics.misuse import (
@@ -85,7 +85,7 @@ class StepOutcomes:
         if attempt.failed_children is not None:
             attempt.failed_children.note_end(error, is_stopped=attempt.is_over)
         attempt.context._note_failure(error)  # noqa: SLF001 - internal API
-        with HomeClientScope(self._client):
+        with home.set(self._client):
             error = for_user(error, actor=None, exit_advice=STEP_EXIT_ADVICE)
             # Ray wraps a task's exception in its own class, which cannot be stored.
             task_cause = cause_of(error)

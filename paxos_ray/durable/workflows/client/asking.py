@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.program_end import result_of
@@ -95,7 +95,7 @@ class Asking:
         """Return the value in an encoded reply, or raise its error."""
         reply = decode_reply(encoded)
         try:
-            with HomeClientScope(self._client):
+            with home.set(self._client):
                 return value_of(reply)
         except Exception as error:
             is_refusal = reply.status is RAISED

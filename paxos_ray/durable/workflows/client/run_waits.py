@@ -19,7 +19,7 @@ from typing import Any, Final
 from paxos_ray.client import blocking, program_waits
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import home
 from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.program_end import result_of, result_of_async
@@ -128,7 +128,7 @@ class EndWait:
         """Return the result in a reply, or raise its error."""
         reply = expand(self._client, reply, _answer_s(self._limit_s))
         try:
-            with HomeClientScope(self._client):
+            with home.set(self._client):
                 value = value_of(decode_reply(reply))
         except Exception as error:
             if self._dependency is not None:

@@ -7,7 +7,6 @@ from typing import Final, NamedTuple
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.processes import Process
-from paxos_ray.durable.workflows.reports import read_entries, read_record
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
 from paxos_ray.machines.actors.schema.retention_rows import tag_of
 from paxos_ray.machines.actors.schema.rows import parser_of
@@ -51,6 +50,8 @@ def mark_of(seed: str) -> str:
 
 async def read_log_sources(ask: AsyncStoreReader, key: str, id: str) -> LogSources:
     """Return a run's log sources. Raises `UnknownRun`."""
+    from paxos_ray.durable.workflows.reports import read_entries, read_record
+
     reader = _Reader()
     await read_entries(ask, await read_record(ask, key, id), reader.add)
     if reader.detached:  # the latest processes may not be in the journal yet
