@@ -1,9 +1,8 @@
 """The parts of a rate limiter: its quotas, its pauses and the receipts of its grants.
 
-Receipts, which let a rate limiter settle a grant without storing anything about it.
-
-The caller keeps the receipt, so a program that never settles pays nothing. The limiter only has to
-remember which grants *were* settled. All of this is part of `Feature.SEVERAL_QUOTAS`.
+A receipt lets a rate limiter settle a grant without storing anything about it. The caller keeps the
+receipt, so a program that never settles pays nothing. The limiter only has to remember which grants
+*were* settled. Receipts are part of `Feature.SEVERAL_QUOTAS`.
 """
 
 from collections.abc import Callable
