@@ -461,6 +461,33 @@ def side_by_side(
 
 
 @app.command()
+def wide(
+    json: Json = None,
+    only: str = "",
+    versions: str = "0.18.0",
+    trials: int = 5,
+    embedded: bool = False,
+) -> None:
+    """Compare each feature with an obvious floor, on a small input and on 100 times as much.
+
+    `--only` selects rows whose names contain one of the given words, such as `map,query`. The
+    islands are on Ray, unless you pass `--embedded`. Uses the working directory's disk, and needs
+    Linux and, unless `--versions` is empty, the Git history.
+    """
+    from benchmarks.wide.compare import measure
+    from benchmarks.wide.rows import ROWS
+
+    names = [name for name in ROWS if any(word in name for word in only.split(","))]
+    if not names:
+        raise typer.BadParameter(f"choose from {', '.join(ROWS)}", param_hint="--only")
+    console = Console(file=sys.stdout)
+    report = measure(console, names, versions.replace(",", " ").split(), trials, embedded)
+    Report(report.figures).show(console)  # the table already has the details
+    if json is not None:
+        report.write(json)
+
+
+@app.command()
 def launch(json: Json = None, rounds: int = 3, stored: bool = False) -> None:
     """Time a new program's `launch`, its first result and an empty detached step.
 

@@ -117,3 +117,14 @@ def test_a_program_for_an_earlier_release_imports_on_it(module: str, version: st
     command = [sys.executable, "-c", f"import benchmarks.{module}"]
     environment = {**os.environ, "PYTHONPATH": f"{folder}{os.pathsep}{ROOT}"}
     subprocess.run(command, cwd=folder, env=environment, check=True, timeout=120)
+
+
+def test_the_wide_benchmark_writes_its_figures(tmp_path: Path) -> None:
+    figures = tmp_path / "wide.json"
+    command = [sys.executable, "-m", "benchmarks", "wide", "--embedded", "--trials", "1"]
+    options = ["--only", "large_map_put", "--versions", "", "--json", str(figures)]
+    ran = subprocess.run(command + options, cwd=ROOT, capture_output=True, text=True, timeout=120)
+    assert ran.returncode == 0, ran.stderr
+    written = json.loads(figures.read_text())
+    assert written["wide.large_map_put.100"] > 0
+    assert written["wide.large_map_put.10000.checkout"]["floor_cpu_ms"] > 0

@@ -1,0 +1,97 @@
+"""A process with its own stored island, using the release in its working directory.
+
+The arguments are the island's folder, and `ray` or `embedded`. Each input line has a row's name and
+a size. The process responds with a line of JSON: a `Sample`, or the name of the error that the
+release raised.
+"""
+
+import json
+import os
+import sys
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from functools import cache
+from pathlib import Path
+from time import clock_gettime, perf_counter
+from typing import NamedTuple
+
+import paxos_ray
+from benchmarks.counters import CITIZENS, local_ray
+from benchmarks.wide.bench import Bench
+from benchmarks.wide.rows import ROWS, Pair
+
+_LEAST_S = 0.1  # a shorter call is repeated for this long
+
+
+class Sample(NamedTuple):
+    """The latency of a call and of its floor, and their CPU time in all processes."""
+
+    ms: float
+    cpu_ms: float
+    floor_ms: float
+    floor_cpu_ms: float
+
+
+def _family(pid: int) -> list[int]:
+    """Return a process and its descendants."""
+    children = []
+    for file in Path(f"/proc/{pid}/task").glob("*/children"):
+        with suppress(OSError):  # the thread has exited
+            children += file.read_text().split()
+    return [pid, *(member for child in children for member in _family(int(child)))]
+
+
+def _cpu_s(pids: list[int]) -> dict[int, float]:
+    """Read the CPU clocks of processes on Linux. The times in /proc advance only every 10 ms."""
+    times = {}
+    for pid in pids:
+        with suppress(OSError):  # it has exited
+            times[pid] = clock_gettime(~pid << 3 | 2)  # as in clock_getcpuclockid(3)
+    return times
+
+
+def _time(call: Callable[[], object]) -> tuple[float, float]:
+    """Return the mean latency and CPU time of a call, in milliseconds."""
+    pids = _family(os.getpid())
+    before, began, calls = _cpu_s(pids), perf_counter(), 0
+    while (elapsed_s := perf_counter() - began) < _LEAST_S or not calls:
+        call()
+        calls += 1
+    cpu_s = sum(after - before[pid] for pid, after in _cpu_s(pids).items())
+    return 1e3 * elapsed_s / calls, 1e3 * cpu_s / calls
+
+
+def _serve(bench: Bench, answer: Callable[[object], None]) -> None:
+    @cache
+    def prepared(name: str, size: int) -> Pair:
+        call, floor = ROWS[name].prepare(bench, size)
+        call()  # warms up
+        floor()
+        return call, floor
+
+    answer("ready")
+    for line in sys.stdin:
+        name, size = line.split()
+        try:
+            call, floor = prepared(name, int(size))
+            answer(Sample(*_time(call), *_time(floor)))
+        except paxos_ray.PaxosError as error:
+            answer(type(error).__name__)
+
+
+def main(folder: str, mode: str) -> None:
+    """Start the island, and time rows until the input ends."""
+    output = sys.stdout  # keeps printing while Ray's output is hidden
+    storage = Path(folder, "state")
+    with ExitStack() as stack:
+        if mode == "ray":
+            stack.enter_context(local_ray())
+            island = paxos_ray.launch("wide", CITIZENS, storage=str(storage), progress=False)
+        else:
+            island = paxos_ray.embed("wide", storage=storage)
+        stack.callback(island.shutdown)
+        _serve(Bench(island), lambda value: print(json.dumps(value), file=output, flush=True))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
