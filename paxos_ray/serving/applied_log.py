@@ -3,9 +3,12 @@
 Recent entries and events are kept for log streams and watches.
 """
 
+import asyncio
 import os
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Executor
+from contextvars import copy_context
 from operator import attrgetter, itemgetter
 from typing import Any
 
@@ -18,7 +21,7 @@ from paxos_ray.machines.classes.recorded_failures import (
     replay_difference,
 )
 from paxos_ray.machines.context import Event
-from paxos_ray.machines.replica.event_buffer import AVAILABLE, EventBatch, Losses
+from paxos_ray.machines.replica.event_buffer import AVAILABLE, EventBatch, FoundEvents, Losses
 from paxos_ray.machines.replica.replica import Applied, Replica
 from paxos_ray.machines.replies import encode_replies
 from paxos_ray.serving.event_feed import EventFeed
@@ -34,6 +37,9 @@ behind it that the next buffer does not fit into, so the tail retains a copy."""
 
 _ROWS_PER_PART = 500
 """Limits the size of a part, because no other thread runs while one is pickled."""
+
+_MAX_LOOP_REQUEST_BYTES = 4096
+"""A larger call has too many watches or keys to be served on an event loop."""
 
 type Part = tuple[Any, ...]
 
@@ -174,9 +180,19 @@ class AppliedLog:
 
         The sealed result contains one `FoundEvents` per `EventRequest`.
         """
-        requests = [from_fields(EventRequest, request) for request in unseal(sealed_requests)]
-        answers = self.event_feed.wait(watcher, requests, limit_s)
-        return seal([tuple(answer) for answer in answers], version=reply_version())
+        return _seal_found(self.event_feed.wait(watcher, _requests_in(sealed_requests), limit_s))
+
+    async def watch_in_loop(
+        self, pool: Executor, watcher: str, sealed_requests: bytes, limit_s: float
+    ) -> bytes:
+        """Like `watch`, but on the running event loop. Only a costly call runs in `pool`."""
+        if len(sealed_requests) <= _MAX_LOOP_REQUEST_BYTES:
+            requests = _requests_in(sealed_requests)
+            if not self.event_feed.has_backlog(requests):
+                return _seal_found(await self.event_feed.wait_in_loop(watcher, requests, limit_s))
+        run = copy_context().run  # the context carries the message version
+        arguments = watcher, sealed_requests, limit_s
+        return await asyncio.wrap_future(pool.submit(run, lambda: self.watch(*arguments)))
 
     def since(self, position: Position) -> list[Entry] | None:
         """Return the entries after `position`, or None if some were dropped."""
@@ -188,6 +204,14 @@ class AppliedLog:
             for record, previous in zip(records, positions, strict=False)
         ]
         return entries if verdict == AVAILABLE else None
+
+
+def _requests_in(sealed: bytes) -> list[EventRequest]:
+    return [from_fields(EventRequest, request) for request in unseal(sealed)]
+
+
+def _seal_found(answers: Sequence[FoundEvents]) -> bytes:
+    return seal([tuple(answer) for answer in answers], version=reply_version())
 
 
 def copy_history(log: AppliedLog, cut: Position = NOTHING) -> Iterator[Part]:

@@ -1,11 +1,14 @@
 """Stores recent object events and delivers them to watches.
 
-A watch long-polls on a separate thread, so it never blocks the citizen's other work.
+A watch long-polls on the event loop that received the call, which saves two thread switches. It
+uses a separate thread if it has much to search or did not arrive on a loop.
 """
 
+import asyncio
 import threading
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import closing, contextmanager
+from functools import partial
 
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
@@ -26,16 +29,18 @@ WATCH_GROUP = "watches"
 """The Ray concurrency group for watch calls."""
 
 WATCH_THREADS = 64
-"""How many calls can wait on a citizen concurrently. Each watching process makes one."""
+"""How many calls can wait in threads concurrently. Each watching process makes one."""
 
 MAX_ANSWER_BYTES = 1 << 20
 """Maximum bytes of events per call. A single larger entry is still returned in full."""
 
+MAX_LOOP_BACKLOG_BYTES = 1 << 16
+"""A call that is further behind than this would block an event loop for too long."""
+
 CROWD_THRESHOLD = 56
 CROWDED_WAIT_S = 0.25
-"""When more than `CROWD_THRESHOLD` calls are waiting, a new one waits only `CROWDED_WAIT_S`
-seconds, so that queued calls get a thread."""
-
+"""When more than `CROWD_THRESHOLD` calls are waiting, a new one keeps its thread for only
+`CROWDED_WAIT_S` seconds, so that queued calls get one."""
 
 MAX_MATCHED_EVENTS = 256
 """An entry with more events than this wakes all watches on their objects, regardless of key."""
@@ -46,7 +51,8 @@ type _Deliver = Callable[[Position, Sequence[Event] | None], None]
 class _Waiter:
     """A waiting call. `woken` is set initially and whenever it must search for events."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_wake: Callable[[], object] = bool) -> None:
+        self._on_wake = on_wake
         self.woken = threading.Event()
         self.woken.set()
         self.must_return = False
@@ -57,6 +63,7 @@ class _Waiter:
         if not self.woken.is_set():
             self._idle_until = top
             self.woken.set()
+            self._on_wake()
 
     def begin_search(self, top: Position) -> Position:
         """Record the start of a search, where `top` is the last position.
@@ -79,6 +86,7 @@ class EventFeed:
         # Only one waiting call searches at a time. Otherwise, the thread that applies entries would
         # have to wait for each of them to take its turn with the GIL.
         self._search_lock = threading.Lock()
+        self._loop_lock = asyncio.Lock()  # one search per iteration, so that pulses get through
         self._waiters: dict[str, _Waiter] = {}
         self._subscriptions: dict[str, list[tuple[Keys | None, _Waiter]]] = {}  # keyed by object
         self._listeners: dict[str, dict[_Deliver, Keys]] = {}  # keyed by object
@@ -181,13 +189,47 @@ class EventFeed:
         `watcher` identifies the watching process. A new call from the same process supersedes this
         one.
         """
+        if len(self._waiters) >= CROWD_THRESHOLD:
+            limit_s = min(limit_s, CROWDED_WAIT_S)
+        waiter = _Waiter()
+        with closing(self._searches(watcher, requests, limit_s, waiter)) as searches:
+            while not isinstance(outcome := next(searches), tuple):
+                waiter.woken.wait(outcome)
+            return outcome
+
+    def has_backlog(self, requests: Sequence[EventRequest]) -> bool:
+        """Return whether these requests have too many events to search for `wait_in_loop`."""
+        with self._lock:
+            views = [self.ring.sight(request.since, request.object) for request in requests]
+        return sum(group.weight for view in views for group in view.groups) > MAX_LOOP_BACKLOG_BYTES
+
+    async def wait_in_loop(
+        self, watcher: str, requests: Sequence[EventRequest], limit_s: float
+    ) -> tuple[FoundEvents, ...]:
+        """Like `wait`, but without a thread. All calls must use the same event loop."""
+        loop, is_due = asyncio.get_running_loop(), asyncio.Event()
+        waiter = _Waiter(partial(loop.call_soon_threadsafe, is_due.set))
+        with closing(self._searches(watcher, requests, limit_s, waiter)) as searches:
+            while True:
+                async with self._loop_lock:
+                    await asyncio.sleep(0)
+                    is_due.clear()
+                    if isinstance(outcome := next(searches), tuple):
+                        return outcome
+                timer = loop.call_later(max(outcome, 0.001), is_due.set)  # uvloop counts whole ms
+                await is_due.wait()
+                timer.cancel()
+
+    def _searches(
+        self, watcher: str, requests: Sequence[EventRequest], limit_s: float, waiter: _Waiter
+    ) -> Generator[float | tuple[FoundEvents, ...]]:
+        """Yield how long to wait for `waiter` after each idle search, and finally the result."""
         found = self._search(requests)
         if not _is_idle(found) or limit_s <= 0:
-            return found
-        with self._subscribed(watcher, requests) as waiter:
-            if len(self._waiters) > CROWD_THRESHOLD:
-                limit_s = min(limit_s, CROWDED_WAIT_S)
-            deadline = Deadline(limit_s)
+            yield found
+            return
+        deadline = Deadline(limit_s)
+        with self._subscribed(watcher, requests, waiter):
             while True:
                 # Continue after the part that was already searched.
                 requests = [
@@ -195,9 +237,8 @@ class EventFeed:
                     for request, f in zip(requests, found, strict=True)
                 ]
                 found = self._search(requests, waiter)
-                if not _is_idle(found) or waiter.must_return or deadline.expired or self._is_closed:
-                    return found
-                waiter.woken.wait(deadline.left_s())
+                is_over = waiter.must_return or deadline.expired or self._is_closed
+                yield found if is_over or not _is_idle(found) else deadline.left_s()
 
     def _search(
         self, requests: Sequence[EventRequest], waiter: _Waiter | None = None
@@ -220,8 +261,9 @@ class EventFeed:
         return tuple(found)
 
     @contextmanager
-    def _subscribed(self, watcher: str, requests: Sequence[EventRequest]) -> Iterator[_Waiter]:
-        waiter = _Waiter()
+    def _subscribed(
+        self, watcher: str, requests: Sequence[EventRequest], waiter: _Waiter
+    ) -> Iterator[None]:
         with self._lock:
             earlier = self._waiters.pop(watcher, None)
             if earlier is not None:
@@ -233,7 +275,7 @@ class EventFeed:
                     (request.key_filter, waiter)
                 )
         try:
-            yield waiter
+            yield
         finally:
             with self._lock:
                 if self._waiters.get(watcher) is waiter:

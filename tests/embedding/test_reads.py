@@ -4,6 +4,8 @@ from concurrent.futures import Future
 from functools import partial
 from unittest.mock import Mock
 
+import pytest
+
 import paxos_ray
 from paxos_ray.durable.calling import caller, run_waiting
 from paxos_ray.embedding.running import live_islands
@@ -21,14 +23,17 @@ class Job:
         return await paxos_ray.step(abs, number)
 
 
-def test_a_short_run_returns_its_result_without_a_read(embed, monkeypatch):
-    monkeypatch.setattr(run_waiting, "EMBEDDED_NEW_RUN_S", SOON_S)
-    monkeypatch.setattr(caller, "ended_run", Mock(wraps=caller.ended_run))
+@pytest.mark.parametrize("is_started", [False, True])
+def test_a_short_run_returns_its_result_without_a_read(embed, monkeypatch, is_started):
+    ended_run = Mock(wraps=run_waiting.ended_run)
+    monkeypatch.setattr(run_waiting, "NEW_RUN_S", SOON_S)
+    monkeypatch.setattr(run_waiting if is_started else caller, "ended_run", ended_run)
     jobs = embed().actors("jobs", Job)
     for number in attempts():  # the first call only starts to listen
-        caller.ended_run.reset_mock()
-        assert jobs[number].work(-number) == number
-        if not caller.ended_run.called:
+        ended_run.reset_mock()
+        work = jobs[number].work
+        assert (work.start(-number).result() if is_started else work(-number)) == number
+        if not ended_run.called:
             break
 
 

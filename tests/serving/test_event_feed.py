@@ -1,17 +1,25 @@
 """Delivery of events: a waiting call returns for its events or a new government."""
 
+import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from paxos_ray.citizen import actor
+from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import MISSED, Event
 from paxos_ray.machines.replica.event_buffer import AHEAD, AVAILABLE, GONE, FoundEvents
 from paxos_ray.serving import event_feed
+from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.event_feed import EventFeed
+from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.messages import EventRequest
+from paxos_ray.wire.signing import NO_SECRET
 from tests.support.soon import until
 
 SOON_S = 30.0
@@ -52,10 +60,21 @@ class Waiting:
         return self.found is None and not self._feed._waiters[self._who].woken.is_set()
 
 
-@pytest.fixture
-def feed() -> EventFeed:
+def new_feed() -> EventFeed:
     feed = EventFeed(1 << 20)
     feed.append(Position(1, 0), ())
+    return feed
+
+
+@pytest.fixture(params=["in a thread", "in a loop"])
+def feed(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> EventFeed:
+    def wait(*arguments: Any) -> Any:
+        waiting = asyncio.run_coroutine_threadsafe(feed.wait_in_loop(*arguments), shared_loop())
+        return waiting.result()
+
+    feed = new_feed()
+    if request.param == "in a loop":
+        monkeypatch.setattr(feed, "wait", wait)
     return feed
 
 
@@ -172,9 +191,8 @@ def test_responses_are_limited_in_size_and_other_requests_keep_their_position(
     ]
 
 
-def test_while_many_calls_wait_additional_ones_return_soon(
-    feed: EventFeed, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_while_many_calls_wait_additional_ones_return_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    feed = new_feed()
     monkeypatch.setattr(event_feed, "CROWD_THRESHOLD", 2)
     monkeypatch.setattr(event_feed, "CROWDED_WAIT_S", 0.01)
     others = [Waiting(feed, f"{number}", want(0)) for number in range(2)]
@@ -218,3 +236,53 @@ def test_other_events_do_not_end_a_waiting_call() -> None:
     assert waiting.values() == [[50], []]
     assert waiting.found is not None
     assert [each.verdict for each in waiting.found] == [AVAILABLE, AVAILABLE]
+
+
+@pytest.mark.parametrize(
+    ("backlog", "keys", "threads"), [(0, 1, 0), (10, 1, 0), (2_000, 1, 1), (0, 2_000, 1)]
+)
+def test_only_a_costly_call_over_a_line_takes_a_thread(
+    monkeypatch: pytest.MonkeyPatch, backlog: int, keys: int, threads: int
+) -> None:
+    feed, citizen, pool = new_feed(), Mock(), Mock(wraps=ThreadPoolExecutor(1))
+    citizen.state.credentials = NO_SECRET
+    citizen.state.applied_log = AppliedLog(Mock(), Mock(), feed, Mock())
+    monkeypatch.setattr(actor, "ThreadPoolExecutor", lambda *_: pool)
+    watch = actor._line_methods(Mock(citizen=citizen))["watch"]
+    for entry in range(backlog):
+        put(feed, entry + 1)
+    requests, respond = seal([tuple(want(0, keys=frozenset(range(keys))))]), Mock()
+    call = NO_SECRET.sign("watch>", seal(("me", requests, 2 * SOON_S)))
+    shared_loop().call_soon_threadsafe(watch, call, respond)
+    until(lambda: feed._waiters)
+    put(feed, backlog + 1, key=0, value="new")
+    signed, error = until(lambda: respond.call_args).args
+    ((_, events, *_),) = unseal(unseal(NO_SECRET.verify("watch<", signed)))
+    assert ([value for *_, value in events], error) == (["new"], None)
+    assert pool.submit.call_count == threads
+
+
+def test_the_loop_does_other_work_between_the_calls_that_an_event_wakes() -> None:
+    async def main() -> None:
+        feed = new_feed()
+        calls = [asyncio.create_task(feed.wait_in_loop(who, [want(0)], SOON_S)) for who in "abcde"]
+        for _ in range(50):
+            await asyncio.sleep(0)
+        assert len(feed._waiters) == len(calls)
+        put(feed, 1)
+        waiting = set()
+        while not all(call.done() for call in calls):
+            await asyncio.sleep(0)
+            waiting.add(len(feed._waiters))
+        assert waiting >= set(range(len(calls)))
+
+    asyncio.run(main())
+
+
+def test_a_cancelled_call_leaves_no_subscription() -> None:
+    feed = new_feed()
+    waiting = feed.wait_in_loop("me", [want(0)], 2 * SOON_S)
+    call = asyncio.run_coroutine_threadsafe(waiting, shared_loop())
+    until(lambda: feed._subscriptions)
+    call.cancel()
+    until(lambda: feed._subscriptions == feed._waiters == {})

@@ -336,7 +336,9 @@ class ActorCaller:
         try:
             name = RunName(self._name, key, id)
             is_new = id.startswith(f"{self._calls.caller_id}-")  # a keyed call may find an old run
-            reply = await announced_reply(self._client, name) if is_new else b""
+            reply = await announced_reply(
+                self._client, name, real_time.monotonic() if is_new else -inf
+            )
             reply = reply or reply_in(await self._ended_run(response, name))
             if content_of(reply) is None:
                 self._deliver(response, reply)

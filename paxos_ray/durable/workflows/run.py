@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Generator
 from concurrent.futures import Future
 from contextvars import ContextVar
+from math import inf
 from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -42,7 +43,6 @@ from paxos_ray.machines.actors.schema.keys import ActorKey, encode_key
 from paxos_ray.machines.actors.schema.run_rows import OutputPage
 from paxos_ray.machines.user_code.changed_classes import unpack_result
 from paxos_ray.machines.values.checks import Duration, integer
-from paxos_ray.system import real_time
 from paxos_ray.system.logs import log
 
 if TYPE_CHECKING:
@@ -110,7 +110,7 @@ class Run[R](Identified):
     total. A run that was retried still counts toward these limits.
     """
 
-    __slots__ = ("_actor", "_client", "_new_until", "_owner", "group", "id", "key")
+    __slots__ = ("_actor", "_client", "_created_at", "_owner", "group", "id", "key")
 
     def __init__(self, client: Client, group: str, key: ActorKey, id: str) -> None:
         self._client = client
@@ -122,7 +122,7 @@ class Run[R](Identified):
         # run receives this run's error, even in a thread without its context (rule "delivered
         # errors").
         self._owner = current_parent(client.island_id)
-        self._new_until = 0.0  # see `StartResponse.new_for_s`
+        self._created_at = -inf  # see `announced_reply`
 
     def __repr__(self) -> str:
         return f"Run({self.id!r} of {self.group}[{self.key!r}])"
@@ -696,7 +696,7 @@ class Run[R](Identified):
         return RunRequests(awaiting(self._client), name, self, self._owner)
 
     def _end_wait(self, requests: RunRequests, timeout_s: Duration | None) -> EndWait:
-        return EndWait(requests, timeout_s, is_new=real_time.monotonic() < self._new_until)
+        return EndWait(requests, timeout_s, self._created_at)
 
     def _family(self, most: int = maxsize) -> Family:
         return finish(self._blocking.family(most))

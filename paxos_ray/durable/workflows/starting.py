@@ -102,14 +102,14 @@ class StartResponse(Response[Run[Any]]):
     discarded before `is_read` is set.
     """
 
-    __slots__ = ("_run", "is_read", "new_for_s", "overdue_check")
+    __slots__ = ("_run", "is_new", "is_read", "overdue_check")
 
     def __init__(self, run: Run[Any], weight: int) -> None:
         super().__init__(weight)
         self._run = run
         self.is_read = False
-        self.new_for_s = 0.0
-        """For this long after the response, a wait for the result uses `announced_reply`."""
+        self.is_new = False
+        """Whether this start creates the run, as far as is known. See `announced_reply`."""
         self.overdue_check: Response[None] | None = None
 
     def __del__(self) -> None:
@@ -136,8 +136,8 @@ class StartResponse(Response[Run[Any]]):
         """
         if type(value) is str:
             self._run.id = value
-        if self.new_for_s:
-            self._run._new_until = real_time.monotonic() + self.new_for_s  # noqa: SLF001
+        if self.is_new:
+            self._run._created_at = real_time.monotonic()  # noqa: SLF001
         super().set_result(self._run)
 
 
@@ -237,9 +237,7 @@ class RunStarter(NamedTuple):
                 self._sample_overdue(id)
             response.set_result(run)
             return response
-        has_random_id = self.options.run_id is None and current_context.get() is None
-        if has_random_id and key is None and not self.options.joins:
-            response.new_for_s = client.link.round_trip_s  # too soon for the run to be deleted
+        response.is_new = current_context.get() is None and key is None and not self.options.joins
         posted = None
         try:
             await self._post(waiter, self._with_key(start, key, digest), response, loan)
@@ -337,8 +335,12 @@ class RunStarter(NamedTuple):
         call = Call(self.key, self.method, b"", response, operation=start)
         call.is_concurrent = self.options.is_unordered
         if self.options.run_id is not None:
-            call.on_duplicate = partial(self._check_overdue, self.options.run_id, response)
+            call.on_duplicate = partial(self._on_duplicate, self.options.run_id, response)
         self._caller.add(call)
+
+    def _on_duplicate(self, id: str, response: StartResponse) -> None:
+        response.is_new = False
+        self._check_overdue(id, response)
 
     def _check_overdue(self, id: str, response: StartResponse) -> None:
         run = RunName(self.group, self.key, id)

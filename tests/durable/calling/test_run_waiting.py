@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from paxos_ray.client.home import IslandId
+from paxos_ray.core.position import Position
 from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.data.protocol import decode_reply
@@ -32,6 +33,7 @@ run_waiting = private_copy("run_waiting")
 
 NAME = RunName("group", "sa", "run")
 TOPIC = topic("sa", "run")
+POSITION = Position(1, 5)  # of each event
 
 
 def record(state, **fields):
@@ -49,6 +51,8 @@ class Island:
     def __init__(self, monkeypatch):
         self.client = Mock(level=LEVEL, is_remote=False)
         self.client.core = self.client
+        self.client.link.round_trip_s = 0.0
+        self.client.replica_reads.seen = Position(1, 4)
         self.answers = {"deployment": [{"id": "first"}], "run": [record(WAITING)]}
         self.asked = []
         self.watches = []
@@ -69,7 +73,7 @@ class Island:
         """An event of the run, or the end of the watch if it is None, or an error."""
         if isinstance(event, str | ResultEvent):
             key = RUN_ENDED if isinstance(event, str) else RUN_RESULT
-            event = Mock(key=key, event=event, position="position")
+            event = Mock(key=key, event=event, position=POSITION)
         self.events.put_nowait(event)
         await settle()
 
@@ -120,7 +124,7 @@ def test_only_the_small_result_of_this_very_run_saves_a_read(island):
         await island.publish(ResultEvent(TOPIC, 1_000, 5_000, b"reply"))
         assert waiting.result() == record(COMPLETED, payload=b"reply")
         assert len(island.asked) == reads + 1
-        island.client.replica_reads.saw.assert_called_with("position")
+        island.client.replica_reads.saw.assert_called_with(POSITION)
         assert run_waiting.awaited_topics(island.client, "group") == set()
 
     asyncio.run(main())
@@ -177,6 +181,82 @@ def test_a_watch_stays_for_the_next_wait_and_ends_without_one(island, monkeypatc
         await island.wait_for_end()
         assert (first.cancelled(), listeners._task.cancelled()) == (True, True)
         assert run_waiting._listeners == {}
+
+    asyncio.run(main())
+
+
+ANNOUNCED = ResultEvent(TOPIC, 1_000, 5_000, b"announced")
+
+
+@pytest.fixture
+def new_run(island, monkeypatch):
+    """Starts a wait for a run that was created `age_s` ago. A read finds the reply "read"."""
+
+    async def wait(age_s=0.0, is_watched=True):
+        if is_watched:
+            await island.wait_for_end()
+        run_waiting.real_time.monotonic = lambda: 1_000.0 + age_s
+        island.answers["run"] = [record(COMPLETED, payload=b"read")]
+        task = asyncio.create_task(run_waiting.reply_of(island.client, NAME, None, 1_000.0))
+        await settle()
+        return task
+
+    monkeypatch.setattr(run_waiting, "real_time", Mock(monotonic=lambda: 999.0))
+    return wait
+
+
+@pytest.mark.parametrize(
+    ("event", "reply"),
+    [
+        (ANNOUNCED, b"announced"),
+        (ANNOUNCED._replace(reply=b""), b"read"),  # it failed, or its result is large
+        (None, b"read"),
+        (KeyError(), b"read"),
+    ],
+)
+def test_a_new_run_is_read_only_if_its_event_has_no_result(island, new_run, event, reply):
+    async def main():
+        waiting = await new_run()
+        assert not waiting.done()
+        await island.publish(event)
+        assert waiting.result() == reply
+
+    asyncio.run(main())
+
+
+def test_a_new_run_is_read_if_its_watch_is_silent(new_run):
+    async def main():
+        waiting = await new_run()
+        asyncio.get_running_loop().time = lambda: 100.0 + run_waiting.NEW_RUN_S + 0.001
+        await settle()
+        assert waiting.result() == b"read"
+
+    asyncio.run(main())
+
+
+def test_an_event_does_not_hide_what_the_client_has_seen_since(island, new_run):
+    async def main():
+        island.client.replica_reads.seen = POSITION
+        waiting = await new_run()
+        await island.publish(ANNOUNCED)
+        assert waiting.result() == b"read"
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    "why", ["late caller", "no watch", "late watch", "past event", "test island"]
+)
+def test_no_one_listens_for_an_event_that_may_have_passed(island, new_run, why):
+    async def main():
+        island.client.link.has_real_time = why != "test island"
+        if why == "late watch":
+            run_waiting.real_time.monotonic = lambda: 1_000.001
+        if why == "past event":
+            await island.wait_for_end()
+            await island.publish(ANNOUNCED)
+        waiting = await new_run(1.0 if why == "late caller" else 0.002, why != "no watch")
+        assert waiting.result() == b"read"
 
     asyncio.run(main())
 

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import paxos_ray
+from paxos_ray.client.event_loop import call_soon
 from paxos_ray.durable.calling import run_waiting
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.machines.actors.schema.run_rows import RUN_RESULT, topic
@@ -104,7 +105,13 @@ def result_after_signal(run, listeners, size):
 
 
 @pytest.mark.parametrize(
-    ("options", "size", "is_read"), [({}, 1, False), ({}, 1_000, True), ({"run_id": "x"}, 1, True)]
+    ("options", "size", "is_read"),
+    [
+        ({}, 1, False),
+        ({}, 1_000, True),
+        ({"run_id": "x"}, 1, False),
+        ({"run_id": "x", "idempotency_key": "x"}, 1, True),
+    ],
 )
 def test_distant_client_does_not_read_a_new_run(accounts, distant, trips, options, size, is_read):
     run = accounts["a"].job.options(**options).start()
@@ -125,6 +132,32 @@ def test_distant_client_does_not_wait_for_a_past_event(accounts, distant):
     run = accounts["a"].job.start()
     assert result_after_signal(run, distant, 1) == bytes(1)
     assert run.result() == bytes(1)
+
+
+def test_a_repeated_start_does_not_wait_for_a_past_event(accounts, distant):
+    job = accounts["a"].job.options(run_id="x")
+    assert result_after_signal(job.start(), distant, 1) == bytes(1)
+    distant.recent.clear()  # as after many other runs
+    assert job.start().result(SOON_S) == bytes(1)
+
+
+def test_a_reused_id_does_not_get_the_earlier_runs_result(accounts, distant, trips, monkeypatch):
+    job, delayed = accounts["a"].job.options(run_id="x"), []
+    pass_on = distant._pass_on_result
+    monkeypatch.setattr(distant, "_pass_on_result", lambda *event: delayed.append(event))
+    earlier = job.start()
+    earlier.signal("size", 1)
+    until(lambda: delayed)
+    earlier.delete()
+    run = job.start()
+    with ThreadPoolExecutor() as pool:
+        result = pool.submit(run.result, SOON_S)
+        until(lambda: topic("sa", run.id) in distant._by_topic)
+        monkeypatch.setattr(distant, "_pass_on_result", pass_on)
+        call_soon(pass_on, *delayed[0])
+        until(lambda: result.done() or "result" in trips)
+        run.signal("size", 2)
+        assert result.result() == bytes(2)
 
 
 def test_first_query_is_not_confirmed_by_another_epoch(island, accounts, trips, monkeypatch):

@@ -63,12 +63,12 @@ MAX_LOOKUP_S: Final = 0.1
 class EndWait:
     """One wait for a run to end. See `Run` for the methods' documentation."""
 
-    __slots__ = ("_client", "_dependency", "_is_new", "_limit_s", "_run")
+    __slots__ = ("_client", "_created_at", "_dependency", "_limit_s", "_run")
 
-    def __init__(self, run: RunRequests, timeout_s: Duration | None, is_new: bool) -> None:
+    def __init__(self, run: RunRequests, timeout_s: Duration | None, created_at: float) -> None:
         self._run = run
         self._client = run.client
-        self._is_new = is_new  # see `announced_reply`
+        self._created_at = created_at  # see `announced_reply`
         self._limit_s = limit_of(timeout_s)
         self._dependency = Dependency.of_caller(run.client.island_id, Callee(*run.name), run.owner)
 
@@ -119,7 +119,7 @@ class EndWait:
         refuse_nested_call(client.island)
         if step is not None and is_open:
             step._note_call(client.island_id, self._run.actor, as_call)
-        reply = submit_wait(client, name, reply_of(client, name, dependency, self._is_new))
+        reply = submit_wait(client, name, reply_of(client, name, dependency, self._created_at))
         as_call.when_done(reply.cancel)
         reply.add_done_callback(lambda _: as_call.set_result(None))
         return reply
