@@ -216,10 +216,11 @@ class ActorClass:
         attributes = attributes_of(instance)
         return any(name in attributes for name in self.transients)
 
-    def pack(self, instance: Any, earlier: Buffers | None = None) -> Packed:
+    def pack(self, instance: Any, earlier: Buffers | None = None, loadable: bytes = b"") -> Packed:
         """Pickle an actor's state, and copy the buffers that differ from the `earlier` ones.
 
-        Raises `TooLarge`, or `CannotSnapshot` if the state could not be loaded again.
+        Raises `TooLarge`, or `CannotSnapshot` if the state could not be loaded again. That test is
+        skipped for `loadable`, a pickle that this code has already loaded with those buffers.
         """
         # Compare only names, since a copy may be a subclass instance (see `without_finalizer`).
         if type(instance).__name__ != self.cls.__name__:
@@ -244,6 +245,7 @@ class ActorClass:
             if packed is None:
                 split = partial(self.splitter.pack, self.reducer.reduce, earlier, self.test_load)
                 wholes: dict[int, Any] = {}
+                split = partial(split, ordinary=self.reducer.skipped(), loadable=loadable)
                 packed = as_state(partial(split, wholes=wholes), instance)
                 self.reducer.check_views(attributes, wholes)
         except BuffersTooLarge as error:

@@ -34,6 +34,11 @@ def buffer_reducer(cls: type) -> BufferReducer | None:
     return None
 
 
+def is_from_pandas(cls: type) -> bool:
+    """Return whether pandas defines a class."""
+    return str(cls.__module__).startswith("pandas")
+
+
 def reduce_arrow_slice(array: Any) -> Reduction | None:
     """Reduce an Arrow array without the rest of the memory that it was sliced from.
 

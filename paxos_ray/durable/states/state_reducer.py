@@ -16,7 +16,12 @@ from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE, LostHandle, is_ray_handle
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import reduce_in_state
-from paxos_ray.durable.states.buffer_reducers import reduce_arrow_slice, whole_of
+from paxos_ray.durable.states.buffer_reducers import (
+    buffer_reducer,
+    is_from_pandas,
+    reduce_arrow_slice,
+    whole_of,
+)
 from paxos_ray.durable.states.loaded_code import LoadedCode
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
@@ -36,6 +41,7 @@ from paxos_ray.machines.user_code.checks.unfaithful_pickles import (
 from paxos_ray.machines.user_code.database_rows import is_model
 from paxos_ray.machines.user_code.digests.array_contents import is_instance
 from paxos_ray.machines.user_code.exceptions import reduction
+from paxos_ray.machines.user_code.reducer import is_left_to_pickle
 from paxos_ray.machines.user_code.reductions.added_attributes import reduce_with_added
 from paxos_ray.machines.user_code.reductions.common import (
     attributes_of,
@@ -88,6 +94,7 @@ class StateReducer:
         self._extras: ExtrasReducer | None = None
         self._stored = Counter[type]()  # how often each sampled class was stored
         self._steps_with_rows: set[str] = set()
+        self._skipped: set[type] = set()
         self.needs_loader = False
         """Whether any state so far has contained a value that requires a `StateLoader`."""
 
@@ -151,7 +158,14 @@ class StateReducer:
             return self.reduce(value, is_item)
         elif not is_suspect:
             self._ordinary.add(cls)
+            is_split = buffer_reducer(cls) or is_from_pandas(cls)  # `StateSplitter` must see these
+            if is_left_to_pickle(cls) and not is_split:
+                self._skipped.add(cls)
         return None
+
+    def skipped(self) -> set[type]:
+        """Return the classes so far whose instances need no reducer. See `Reducer.ordinary`."""
+        return self._skipped - {type(each.value) for each in list(self._code.constants.values())}
 
     def warn_of_row(self, model: type) -> None:
         """Warn if the database row being pickled is part of a step's result or checkpoint."""

@@ -8,7 +8,7 @@ It does pass a large one to its file unchanged, however, so the file takes it ou
 import os
 import pickle
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
 from io import BytesIO
 from itertools import count
@@ -21,6 +21,7 @@ from paxos_ray.durable.states.buffer_reducers import (
     BufferReducer,
     buffer_reducer,
     find_wholes,
+    is_from_pandas,
     reduce_view,
     release_sparse_tensors,
     whole_of,
@@ -88,15 +89,21 @@ class StateSplitter:
         value: Any,
         most_bytes: int | None = None,
         wholes: dict[int, Any] | None = None,
+        ordinary: Container[type] = frozenset(),
+        loadable: bytes = b"",
     ) -> Packed:
         """Pickle a value, sharing unchanged chunks with an `earlier` copy of its buffers.
 
-        If given, `load` must be able to load the result, and `wholes` receives the arrays whose
-        views stay views (see `find_wholes`). Raises `BuffersTooLarge`, `PickleTooLarge` if the
-        pickle exceeds `most_bytes`, or any error from pickling and loading.
+        If given, `load` must be able to load the result, unless that is the `loadable` pickle with
+        the `earlier` buffers. `wholes` receives the arrays whose views stay views (see
+        `find_wholes`). For `ordinary`, see `Reducer`.
+
+        Raises `BuffersTooLarge`, `PickleTooLarge` if the pickle exceeds `most_bytes`, or any error
+        from pickling and loading.
         """
         with home.set(self._client):
-            file = self._dump(value, reduce, most_bytes, earlier is not None or self.is_enabled)
+            splits = earlier is not None or self.is_enabled
+            file = self._dump(value, reduce, most_bytes, splits, ordinary)
             if wholes is not None and file.wholes:
                 wholes |= file.wholes
             pickled = file.getvalue()
@@ -105,26 +112,33 @@ class StateSplitter:
                 revision = self._name + next(self._count).to_bytes(8)
                 buffers = Buffers.capture(file.live, earlier, revision)
             self.has_seen_large |= buffers is not None or len(pickled) > CHUNK_BYTES
-            if load is not None:
+            if load is not None and (pickled, buffers) != (loadable, earlier):
                 _test_load(load, pickled, file.lent, buffers)
         return pickled, buffers
 
     def pickle_size(self, reduce: Reduce, value: Any, most_bytes: int | None = None) -> int:
         """Return the size of a value's pickle, without its out-of-band buffers. See `pack`."""
         with home.set(self._client):
-            return self._dump(value, reduce, most_bytes, self.is_enabled).tell()
+            return self._dump(value, reduce, most_bytes, self.is_enabled, ()).tell()
 
-    def _dump(self, value: Any, reduce: Reduce, most_bytes: int | None, splits: bool) -> _File:
+    def _dump(
+        self,
+        value: Any,
+        reduce: Reduce,
+        most_bytes: int | None,
+        splits: bool,
+        ordinary: Container[type],
+    ) -> _File:
         file = _File(reduce, most_bytes, splits)
         if splits:
-            pack(value, self._catalogue, file.reduce, file, file.keeps_inline)
+            pack(value, self._catalogue, file.reduce, file, file.keeps_inline, ordinary)
             # A view can precede the whole array, so this takes a second pass.
             if len(file.arrays) > 1 and (wholes := file.find_wholes()):
                 file = _File(reduce, most_bytes, splits)
                 file.wholes = wholes
-                pack(value, self._catalogue, file.reduce, file, file.keeps_inline)
+                pack(value, self._catalogue, file.reduce, file, file.keeps_inline, ordinary)
         else:
-            pack(value, self._catalogue, reduce, file)
+            pack(value, self._catalogue, reduce, file, ordinary=ordinary)
         return file
 
 
@@ -187,8 +201,7 @@ class _File(BytesIO):
 
     def find_wholes(self) -> dict[int, Any]:
         """See `find_wholes`. Frames that were loaded as views would not copy on write."""
-        has_frames = any(str(cls.__module__).startswith("pandas") for cls in self._reducers)
-        return {} if has_frames else find_wholes(self.arrays)
+        return {} if any(map(is_from_pandas, self._reducers)) else find_wholes(self.arrays)
 
     def keeps_inline(self, buffer: pickle.PickleBuffer) -> bool:
         """Take a buffer out of band or return True, as pickle's `buffer_callback`."""

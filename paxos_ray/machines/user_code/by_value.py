@@ -14,7 +14,7 @@ Applications deployed from source are the exception: only `outlines` of their cl
 import functools
 import pickle
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from importlib import import_module
@@ -225,18 +225,19 @@ def pack(
     reduce: Reduce | None = None,
     buffer: BytesIO | None = None,
     keep: Callable[[pickle.PickleBuffer], object] | None = None,
+    ordinary: Container[type] = frozenset(),
 ) -> bytes:
     """Pickle a value.
 
     The `known` catalog's own classes are pickled by name, so read the pickle with the same
     catalog. `reduce` is called for each class and each object that is not of a built-in type.
-    For `keep`, see `pack_in_parts`.
+    For `keep`, see `pack_in_parts`, and for `ordinary`, see `Reducer`.
 
     Pickling can raise almost any exception.
     """
     buffer = buffer or BytesIO()
     pickler = new_pickler(_ValueReducer, buffer, reduce, keep)
-    pickler.known = known
+    pickler.known, pickler.ordinary = known, ordinary
     pickler.dump(value)
     return buffer.getvalue()
 

@@ -9,7 +9,7 @@ import itertools
 import pickle
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cache, cached_property
@@ -27,7 +27,10 @@ from paxos_ray.machines.user_code.reductions.common import (
     reduce_cached,
     reduce_converted,
 )
-from paxos_ray.machines.user_code.reductions.definitions import reduce_annotated
+from paxos_ray.machines.user_code.reductions.definitions import (
+    has_special_instances,
+    reduce_annotated,
+)
 from paxos_ray.machines.user_code.stored_code import reduce_code
 from paxos_ray.machines.user_code.user_modules import loaded_user_modules
 from paxos_ray.system.fork_safety import module_lock, temporary_change
@@ -57,11 +60,18 @@ def use_cloudpickle(pickling: Any) -> None:
     _pickling = pickling
 
 
+def is_left_to_pickle(cls: type) -> bool:
+    """Return whether a `Reducer` treats no instance of a class specially, unless `reduce` does."""
+    return not (cls is CodeType or cls in _SPECIAL or has_special_instances(cls))
+
+
 class Reducer(pickle.Pickler):
     """Pickles like cloudpickle, but asks `reduce` first. Create one with `new_pickler`."""
 
     keeps_files = False
     """Whether code keeps the name of its file, for tracebacks."""
+    ordinary: Container[type] = frozenset()
+    """The classes whose instances are left to pickle, without a look at each one."""
 
     def __init__(self, file: BytesIO, reduce: Reduce | None, keep: Any) -> None:
         super().__init__(file, protocol=5, buffer_callback=keep)
@@ -70,6 +80,8 @@ class Reducer(pickle.Pickler):
     @override
     def reducer_override(self, value: Any) -> Any:
         """See `pickle.Pickler`. Not called for plain values."""
+        if type(value) in self.ordinary:
+            return NotImplemented
         if self._reduce is not None and (reduced := self._reduce(value)) is not None:
             return reduced
         if type(value) is CodeType:

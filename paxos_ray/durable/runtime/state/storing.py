@@ -272,7 +272,8 @@ class StateWriter:
         return False
 
     def _pack(self, instance: Instance, is_query: bool) -> tuple[Packed, list[ItemChanges]]:
-        packed = self._class.pack(instance.object, instance.buffers)
+        loadable = instance.state if instance.version == self._class.generation else b""
+        packed = self._class.pack(instance.object, instance.buffers, loadable)
         changes = instance.collections.changes(is_query) if instance.collections.known else []
         return packed, changes
 

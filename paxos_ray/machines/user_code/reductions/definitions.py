@@ -179,6 +179,12 @@ def reduce_annotated(reduce: Callable[[Any], Any], value: Any) -> Any:
     return reduce(value)
 
 
+def has_special_instances(cls: type) -> bool:
+    """Return whether `reduce_annotated` may reduce an instance of a class."""
+    kinds = type, FunctionType, ForwardRef, ParamSpecArgs, ParamSpecKwargs
+    return issubclass(cls, kinds) or cls.__name__ in (*KINDS, *_SENTINELS, VALIDATED_CALL)
+
+
 def _reduce_class(reduce: Callable[[Any], Any], cls: type) -> Any:
     reduced = reduce_model(reduce, cls) if MODEL_SCOPE in cls.__dict__ else reduce(cls)
     if reduced is NotImplemented or len(reduced) == 2:  # it is pickled by name
