@@ -15,6 +15,7 @@ from paxos_ray.handles.map import Map
 from paxos_ray.handles.objects import check_name
 from paxos_ray.handles.standard import scan_pages
 from paxos_ray.machines.errors import InvalidArguments, format_error
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.user_code.changed_classes import receiver
 from paxos_ray.machines.user_code.loader import loads_in_place
 from paxos_ray.machines.values.checks import Duration, text
@@ -31,6 +32,9 @@ from paxos_ray.wire.large_values import (
     unpack_value,
 )
 
+MAX_INLINE_BYTES = 1 << 10
+"""A value of up to this size is stored in place of its reference, which is not much shorter."""
+
 _RETRY_DELAY_S = 0.2
 _PAGE_KEYS = 1_000
 
@@ -44,7 +48,8 @@ class LargeMap(Comparable):
     Only the keys are stored in the log. Each voter keeps a copy of every value, in Ray's object
     store or, on a stored island, in files. Values therefore outlive the program that wrote them and
     survive the loss of fewer than half of the voters. Equal values are stored once. A value is
-    deleted once no key has referred to it for a minute.
+    deleted once no key has referred to it for a minute. The exception is a value of up to 1 KiB,
+    which is stored with its key, as in a `Map`.
 
     All methods block for up to `timeout_s` seconds and can raise `TimedOut`, `NoQuorum`,
     `IslandShutDown` or `InvalidArgument`. In a coroutine, use `await asyncio.to_thread(models.get,
@@ -121,6 +126,11 @@ class LargeMap(Comparable):
             ttl_ms = Map.machine.changes["put"].duration("ttl_ms", ttl_ms)
         map_key, value_stores = self._map_key(key), self._client.link.value_stores
         value, packed = self._pack(key, value, deadline)
+        # Equal values can have different pickles, and therefore different references.
+        put = self._map.put.keyed(self._scoped_key(map_key, value, ttl_ms))
+        if packed.content.size <= MAX_INLINE_BYTES and self._client.level >= Feature.INLINE_VALUES:
+            inline = b"".join(packed.pieces())
+            return put(map_key, inline, ttl_ms, ephemeral, timeout_s=deadline.left_s)
         try:
             self._send(packed, deadline)
         except StorageError as error:
@@ -130,8 +140,6 @@ class LargeMap(Comparable):
             advice = "make room, or delete other values and wait a minute"
             raise StorageError(error.path, f"{error.why}, so {refused}: {advice}") from None
         reference = packed.content.reference
-        # Equal values can have different pickles, and therefore different references.
-        put = self._map.put.keyed(self._scoped_key(map_key, value, ttl_ms))
         version = put(map_key, reference, ttl_ms, ephemeral, timeout_s=deadline.left_s)
         # The value was unreferenced until the key was written, so it may have been deleted.
         if not is_stored(value_stores, packed.content, deadline):
@@ -191,10 +199,13 @@ class LargeMap(Comparable):
         deadline = CallDeadline(f"getting {key!r}", limit_of(timeout_s))
         map_key = self._map_key(key)
         patience = Deadline(PATIENCE_S)
+        loads = code.load_large if (code := receiver.get()) else loads_in_place
         while True:
             reference = self._map.get(map_key, timeout_s=deadline.left_s)
             if reference is None:
                 return default
+            if type(reference) is bytes:
+                return unpack_value(bytearray(reference), loads)
             content = Content.from_reference(reference)
             if content is None:
                 raise UpgradeNeeded(
@@ -203,8 +214,7 @@ class LargeMap(Comparable):
             value_stores = self._client.link.value_stores
             pickled = fetch(value_stores, content, deadline)
             if pickled is not None:
-                code = receiver.get()
-                return unpack_value(pickled, code.load_large if code else loads_in_place)
+                return unpack_value(pickled, loads)
             if patience.expired and is_lost(value_stores, content, deadline):
                 raise ValueLost(
                     f"{self!r}: no reachable citizen has an intact copy of the value of {key!r}: "
@@ -260,7 +270,8 @@ class LargeMap(Comparable):
         deadline = CallDeadline("reading the keys", limit_of(timeout_s))
         for key, reference in _read_entries(self._map, map_prefix, deadline):
             content = Content.from_reference(reference)
-            sizes[key.removeprefix(self._prefix)] = 0 if content is None else content.size
+            inline_size = len(reference) if type(reference) is bytes else 0
+            sizes[key.removeprefix(self._prefix)] = inline_size if content is None else content.size
         return sizes
 
     def _map_key(self, key: str) -> str:

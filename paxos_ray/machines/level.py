@@ -387,5 +387,7 @@ class Feature:
     """In a replicated method, handles of methods, objects and groups compare by their target."""
     STATE_BUFFERS: Final = 23
     """An actor's arrays, tensors and large bytes are stored in chunks, outside its pickle."""
+    INLINE_VALUES: Final = 23
+    """A large map's small values are stored with their keys."""
     LEASE_DOWNTIME: Final = 23
     """Downtime counts toward a kept lease whose holder does not renew it afterward."""

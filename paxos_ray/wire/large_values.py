@@ -23,7 +23,8 @@ REFERENCES_MAP = run_values.REFERENCES_MAP
 """The name of the map that holds a reference to each large value's `Content`.
 
 Unreferenced values are deleted. Each key combines the name of a `LargeMap` with a key in that map
-(see `prefix_of`). For values that belong to runs, the name is empty.
+(see `prefix_of`). For values that belong to runs, the name is empty. Since
+`Feature.INLINE_VALUES`, a large map's key can have a small value's bytes instead of a reference.
 """
 
 PIECE_BYTES = 8 << 20

@@ -30,7 +30,7 @@ def main() -> None:
             )
             await_status(island, lambda status: status.archive.position is not None)
             island.counter("sold").increment(5)
-            island.large_map("files").put("logo", b"pixels" * 300_000 if encrypt_to else b"pixels")
+            island.large_map("files").put("logo", b"pixels" * (300_000 if encrypt_to else 300))
             island.backup(Path(work, "backups", f"{name}.backup"))
             island.shutdown()
         shutil.copytree(Path(work, "archives"), ARCHIVES)
