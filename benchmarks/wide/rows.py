@@ -62,7 +62,7 @@ def large_map_put(bench: Bench, size: int) -> Pair:
     return lambda: large.put("key", os.urandom(size)), lambda: small.put("key", os.urandom(size))
 
 
-@row(100, "from a program")
+@row(80, "from a program")  # a turn cannot send many more than 8,000
 def messages_in_turn(bench: Bench, size: int) -> Pair:
     """Send this many empty messages in one turn, and wait until they have been handled."""
     shelf, sink = bench.new_shelf(), bench.shelves["sink"]

@@ -31,7 +31,7 @@ from paxos_ray.durable.data.effects import (
 )
 from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.data.protocol import ActorName, Awaited, Origin
-from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
+from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_results import TurnKind
 from paxos_ray.handles.grants import Grant
@@ -783,7 +783,11 @@ class ActorContext(CallingContext):
         self._check_open()
         size += self._bytes + _ORDER_BYTES
         if size > MESSAGE_BYTES:
-            raise too_large("the messages and timers of this call have", size)
+            raise TooLarge(
+                f"the messages and timers of this call have {size:,} bytes, and the limit is "
+                f"{MESSAGE_BYTES:,}, which fits about 8,000 small messages: send the rest in a "
+                "later turn, or put large values into a large_map and pass their keys"
+            )
         self._bytes = size
 
     def _check_open(self) -> None:
