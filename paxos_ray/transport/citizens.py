@@ -15,7 +15,7 @@ from paxos_ray.client.interfaces import CallFailed, ProcessLost
 from paxos_ray.lines.errors import LineLost
 from paxos_ray.lines.line import Line
 from paxos_ray.retry import spawn
-from paxos_ray.transport.line_rpc import ASK_CITIZEN, Done, send_echo
+from paxos_ray.transport.line_rpc import ASK_CITIZEN, ASK_HOST, Done, send_echo
 from paxos_ray.transport.peer import Peer, try_connect
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.reports import Introduction, LineAddress
@@ -38,7 +38,7 @@ class CitizenPeer(Peer):
     """A client's proxy for a citizen. Used on the clients' event loop."""
 
     repeats_calls = True
-    """Whether calls on a lost line are retried through Ray."""
+    """Whether calls on a lost line are retried through Ray. Only lines serve `ASK_HOST`."""
 
     def __init__(self, actor: Any, credentials: Credentials) -> None:
         super().__init__(actor, credentials)
@@ -50,7 +50,7 @@ class CitizenPeer(Peer):
     @override
     def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
         def answered(result: Any, error: Exception | None) -> None:
-            if isinstance(error, LineLost) and self.repeats_calls:
+            if isinstance(error, LineLost) and self.repeats_calls and method != ASK_HOST:
                 self.ask(method, arguments, done)
             else:
                 done(result, error)

@@ -3,7 +3,8 @@
 Only calls that would go through Ray take the detour, so a working line costs nothing more. A broken
 line is closed within about a second, and its calls then come here. If Ray leaves them unanswered,
 the caller probes the host's process, which responds however busy it is. A host that ignores the
-probe but responds to a relay is behind a broken link.
+probe but responds to a relay is behind a broken link. If that link separates the relays, none of
+them reaches both the caller and the host, so a citizen serves as the relay until one does.
 
 A relay forwards each call unchanged. Calls may reach the host by both paths and in any order. That
 is safe, because actor calls carry the caller's ID and sequence numbers, and a host's other methods
@@ -18,15 +19,16 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, NamedTuple, override
 
 from ray.exceptions import RayError
 
 from paxos_ray.client.event_loop import in_thread, set_outcome
 from paxos_ray.client.interfaces import CallFailed, ProcessLost
-from paxos_ray.retry import spawn, within
+from paxos_ray.retry import Deadline, spawn, within
 from paxos_ray.system.logs import log
-from paxos_ray.transport.citizens import HostPeer
+from paxos_ray.transport.citizens import CitizenPeer, HostPeer
 from paxos_ray.transport.line_rpc import ASK_HOST, Done
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.probes import PROCESS_TIMEOUT_S, own_ip_toward, process_answers
@@ -48,7 +50,11 @@ ASK_CITIZENS_AFTER_S = 4.0
 A lost host is usually replaced by then, so its many callers do not keep the citizens busy.
 """
 
-_WITNESS_TIMEOUT_S = 2 * PROCESS_TIMEOUT_S
+HEAD_START_S = 0.25
+"""How long the relays are tried alone. A citizen has more urgent work than forwarding calls."""
+
+_CITIZEN_TIMEOUT_S = 2 * PROCESS_TIMEOUT_S
+_LINE_POLL_INTERVAL_S = 0.02
 
 
 class Helpers(NamedTuple):
@@ -57,12 +63,12 @@ class Helpers(NamedTuple):
     Attributes:
         coordinator: Returns the coordinator.
         relays: Returns the relays that may forward calls, with the preferred one first.
-        citizens: Returns a few citizens that can probe the host. It blocks while the head is down.
+        citizens: Returns a few citizens that may reach the host. It blocks while the head is down.
     """
 
     coordinator: Callable[[], Peer]
     relays: Callable[[], Sequence[Peer]]
-    citizens: Callable[[], Sequence[Peer]]
+    citizens: Callable[[], Sequence[CitizenPeer]]
 
 
 @dataclass(eq=False)
@@ -79,7 +85,7 @@ class DetouringPeer(HostPeer):
     def __init__(self, id: str, actor: Any, credentials: Credentials, helpers: Helpers) -> None:
         super().__init__(actor, credentials)
         self.relay: Peer | None = None
-        """The relay that forwards the calls, during a detour."""
+        """The relay or citizen that forwards the calls, during a detour."""
         self._id = id
         self._helpers = helpers
         self._clock = asyncio.get_running_loop().time
@@ -152,15 +158,19 @@ class DetouringPeer(HostPeer):
     async def _bypass(self, address: RayAddress, silent_since: float) -> None:
         """Keep the calls on a working path, if there is one, until Ray reaches the host again."""
         asking = spawn(self._ask_directly())
+        searching, searched_at = spawn(self._try_citizens()), self._clock()
         witness_after = silent_since + ASK_CITIZENS_AFTER_S
         try:
             while not self._has_answered:
                 self._has_news.clear()
+                if searching.done() and self._called_at > searched_at:  # a lost host gets no calls
+                    searching, searched_at = spawn(self._try_citizens()), self._clock()
                 if asking.done():
                     asking = spawn(self._ask_directly())
                 await self._check_paths(address)
                 is_free = self._witnessing is None or self._witnessing.done()
-                if is_free and self._called_at >= witness_after and not self._has_warned:
+                is_explained = self._has_warned or self.relay is not None
+                if is_free and self._called_at >= witness_after and not is_explained:
                     witness_after = self._clock() + ASK_CITIZENS_AFTER_S
                     self._witnessing = spawn(self._ask_witnesses(address))
                 await asyncio.sleep(CHECK_INTERVAL_S)
@@ -168,6 +178,7 @@ class DetouringPeer(HostPeer):
                     await self._has_news.wait()
         finally:
             asking.cancel()
+            searching.cancel()
         if self._has_warned:
             log.info("this process can reach host %s at %s again", self._id, address[0])
         had_detour, self.relay, self._has_warned = self.relay is not None, None, False
@@ -184,30 +195,50 @@ class DetouringPeer(HostPeer):
         """Move the pending calls to a new line, or else to a relay that reaches the host."""
         if self.line is not None:
             self._resend([call for call in self._pending if call.method in self.line.methods])
-        relay = await self._find_relay()
-        if relay is not None:  # even the current relay missed the calls made while it restarted
-            self.relay = relay
-            self._resend([call for call in self._pending if call.relay is not relay])
+        for relay in sorted(self._helpers.relays(), key=lambda relay: relay is not self.relay):
+            if await self._reaches_host(relay, PROCESS_TIMEOUT_S):
+                self._use(relay)
+                break
+        has_detour = self.relay is not None
         # This probe follows the relay's response, so a host that was merely frozen passes it.
         if await process_answers(address, PROCESS_TIMEOUT_S):
             self.open_line()
-        elif relay is not None:
+        elif has_detour:
             self._warn(address, "Its calls go through a relay until the link is repaired")
 
-    async def _find_relay(self) -> Peer | None:
-        """Return a relay to which the host responds, preferring the current one."""
-        for relay in sorted(self._helpers.relays(), key=lambda relay: relay is not self.relay):
-            if _forwards(relay):
-                with contextlib.suppress(CallFailed, PaxosError, TimeoutError):
-                    self.introduction = await self._introduce_through(relay)
-                    return relay
-        return None
+    async def _try_citizens(self) -> None:
+        """Move the pending calls to a citizen that reaches the host, unless their path works."""
+        await asyncio.sleep(HEAD_START_S)
+        current = self.relay
 
-    async def _introduce_through(self, relay: Peer) -> Any:
+        async def try_citizen(citizen: CitizenPeer) -> None:
+            citizen.ask("introduce", (), lambda *_: None)  # any call opens the line
+            deadline = Deadline(_CITIZEN_TIMEOUT_S)
+            while citizen.line is None and not deadline.expired:  # noqa: ASYNC110
+                await asyncio.sleep(_LINE_POLL_INTERVAL_S)
+            if await self._reaches_host(citizen, _CITIZEN_TIMEOUT_S) and self.relay is current:
+                self._use(citizen)
+
+        if current is None or not await self._reaches_host(current, PROCESS_TIMEOUT_S):
+            await asyncio.gather(*map(try_citizen, await in_thread(self._helpers.citizens)))
+        elif self.relay is current:
+            self._use(current)
+
+    async def _reaches_host(self, relay: Peer, limit_s: float) -> bool:
+        """Return whether the host responds to a call that `relay` forwards."""
+        if not _forwards(relay):
+            return False
         answer: asyncio.Future[Any] = asyncio.Future()
-        arguments = self._id, "introduce", ()
-        relay.ask(ASK_HOST, arguments, lambda result, error: set_outcome(answer, result, error))
-        return await within(answer, PROCESS_TIMEOUT_S)
+        relay.ask(ASK_HOST, (self._id, "introduce", ()), partial(set_outcome, answer))
+        with contextlib.suppress(CallFailed, PaxosError, TimeoutError):
+            self.introduction = await within(answer, limit_s)
+            return True
+        return False
+
+    def _use(self, relay: Peer) -> None:
+        self.relay = relay
+        # Even the current relay missed the calls that were made while it had no line.
+        self._resend([call for call in self._pending if call.relay is not relay])
 
     async def _ask_witnesses(self, address: RayAddress) -> None:
         """Warn if the host is alive although no relay forwards calls to it."""
@@ -240,7 +271,7 @@ def _forwards(relay: Peer) -> bool:
 async def _probe_from(citizen: Peer, address: RayAddress) -> bool:
     """Return whether a citizen reaches the process at `address`. False if it cannot tell."""
     try:
-        async with asyncio.timeout(_WITNESS_TIMEOUT_S):
+        async with asyncio.timeout(_CITIZEN_TIMEOUT_S):
             return await citizen.request(ProbeProcess(address=address))
     except RayError, PaxosError, TimeoutError:
         return False

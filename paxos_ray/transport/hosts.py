@@ -125,7 +125,7 @@ class RayHosts(HostPeers, RayTasks):
 
 
 class RelayedHosts(HostPeers):
-    """The hosts to which a relay forwards the calls of clients. See `detours`."""
+    """The hosts to which a relay or citizen forwards the calls of clients. See `detours`."""
 
     _expected: frozenset[str] = frozenset()
 
@@ -150,5 +150,5 @@ class RelayedHosts(HostPeers):
 
 @cache
 def relayed_hosts(island: str, credentials: Credentials) -> RelayedHosts:
-    """Return the hosts of the relay that runs in this process."""
+    """Return the hosts of the relay or citizen that runs in this process."""
     return RelayedHosts(island, lambda _, actor: HostPeer(actor, credentials))

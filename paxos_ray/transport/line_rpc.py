@@ -30,7 +30,7 @@ ASK_CITIZEN = "ask_citizen"
 """A relay's method. Its arguments are a citizen's ID, a method and its arguments."""
 
 ASK_HOST = "ask_host"
-"""A relay's method. Its arguments are a host's ID, a method and its arguments."""
+"""A relay's or citizen's method. Its arguments are a host's ID, a method and its arguments."""
 
 Done = Callable[[Any, Exception | None], None]
 """A callback that receives a call's result or error."""

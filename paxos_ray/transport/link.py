@@ -296,7 +296,7 @@ class RayLink(RayConnection):
         return citizen
 
     def _witnesses(self) -> list[CitizenPeer]:
-        """Return a few citizens that can probe a host. See `Helpers.citizens`."""
+        """Return a few citizens that may reach a host. See `Helpers.citizens`."""
         ids = self.citizens()
         return list(filter(None, map(self.citizen, random.sample(ids, min(len(ids), _WITNESSES)))))
 

@@ -259,6 +259,17 @@ def test_calls_to_the_coordinators_node_take_the_deputy(nodes, user, name):
     assert "through a relay" in await_warning(client, machines.coordinator)
 
 
+def test_calls_between_the_relays_nodes_take_a_citizen(nodes, user, name):
+    machines = launch(user, name)
+    user.call(deploy, name, "diaries", Diary, machines.coordinator)
+    client = new_client(nodes, machines.deputy)
+    client.call(work.await_deputy, name)
+    until(lambda: client.call(has_line_to_host, name))
+    nodes.network.split([machines.deputy], [machines.coordinator])
+    client.call(use_everything, name, "during")
+    assert "through a relay" in await_warning(client, machines.coordinator)
+
+
 def test_without_lines_there_is_a_warning(nodes, user, name):
     machines = launch(user, name, lines=False)
     user.call(deploy, name, "diaries", Diary, machines.other)

@@ -4,17 +4,21 @@ The real relays, citizens and clients run in virtual time (`tests/virtual`), wit
 machine. Each fault is followed by its repair. Machines are named after their roles.
 """
 
+import asyncio
 from itertools import combinations, permutations
 
 import pytest
 
+from tests.virtual.cluster import HEAD
 from tests.virtual.faults import (
+    MAX_DETOUR_S,
     STEADY_S,
     assert_is_complete,
     keeps_serving,
     machines_by_role,
     repair,
 )
+from tests.virtual.hosts import HostCaller
 from tests.virtual.island import play
 
 pytestmark = pytest.mark.slow
@@ -55,8 +59,8 @@ def sequences(citizens):
     return cases(citizens, ((first, second) for first in VOTERS[citizens] for second in seats))
 
 
-def links(citizens):
-    roles = *VOTERS[citizens], *OTHERS
+def links(citizens, roles=None):
+    roles = roles or (*VOTERS[citizens], *OTHERS)
     one_way = ((sender, "to", receiver) for sender, receiver in permutations(roles, 2))
     both_ways = ((one, "and", other) for one, other in combinations(roles, 2))
     return cases(citizens, (*one_way, *both_ways))
@@ -114,5 +118,25 @@ def test_a_broken_link(citizens, link):
         late = LATE_DEPARTURE + (ends_lost - 1) * LATE_REPLACEMENT
         await keeps_serving(island, late, seconds=STEADY_S)
         await repair(island, citizens, ends_lost * PER_LOSS)
+
+    play(scenario, citizens, citizens + 1)
+
+
+@pytest.mark.parametrize(("citizens", "link"), links(3) + links(5, RELAYS))
+def test_a_host_behind_a_broken_link(citizens, link):
+    """Each end calls a host on the other end, unless that is the head."""
+    sender, direction, receiver = link
+
+    async def scenario(island):
+        machines = machines_by_role(island)
+        ends = machines[sender], machines[receiver]
+        callers = [HostCaller(island, *way) for way in (ends, ends[::-1]) if way[1] != HEAD]
+        for caller in callers:
+            await caller.is_running.wait()
+        island.network.blocked |= {ends, ends[::-1]} if direction == "and" else {ends}
+        await asyncio.sleep(3 * MAX_DETOUR_S)
+        island.network.blocked.clear()
+        await asyncio.sleep(MAX_DETOUR_S)
+        assert max(caller.longest_wait_s() for caller in callers) <= MAX_DETOUR_S
 
     play(scenario, citizens, citizens + 1)

@@ -103,6 +103,8 @@ PARTS = {
     "simulated": [
         "coordinator/test_connected_majority.py::test_a_broken_link[3-coordinator-and-deputy]",
         "coordinator/test_connected_majority.py::test_a_broken_link[3-voter1-to-coordinator]",
+        "coordinator/test_connected_majority.py::test_a_host_behind_a_broken_link"
+        "[3-coordinator-and-deputy]",
         "coordinator/test_connected_majority.py::test_lost_nodes[5-coordinator-deputy]",
         "coordinator/test_connected_majority.py::test_two_losses_in_sequence[3-coordinator-seat0]",
         "coordinator/test_lost_relays.py",

@@ -16,7 +16,7 @@ from paxos_ray.hosting.host_actor import HostIntroduction
 from paxos_ray.lines.line import connect
 from paxos_ray.lines.server import LineServer
 from paxos_ray.transport import citizens, detours, hosts
-from paxos_ray.transport.citizens import HostPeer
+from paxos_ray.transport.citizens import CitizenPeer, HostPeer
 from paxos_ray.transport.detours import Helpers
 from paxos_ray.transport.hosts import RayHosts, RelayedHosts
 from paxos_ray.transport.line_rpc import ASK_HOST, line_methods
@@ -68,32 +68,37 @@ class Scene:
         self.servers.append(self.host)
         line = await self.host.listen("127.0.0.1") if has_lines else None
         introduction = HostIntroduction(line, ADDRESS, "republic", None)
-        self.paths = {name: RayPath(name, introduction) for name in ("Ray", "first", "second")}
+        names = "Ray", "first", "second", "citizen"
+        self.paths = {name: RayPath(name, introduction) for name in names}
+        self.paths["citizen"].is_open.clear()
         for name in ("first", "second") if has_lines else ():
-            self.relays[name] = await self._relay(self.paths[name], forwards)
+            self.relays[name] = Peer(SimpleNamespace(), NO_SECRET)
+            self.relays[name].line = await connect(await self._listen(name, forwards), SOON_S)
         monkeypatch.setattr(hosts, "named", lambda *_: self.paths["Ray"])
         monkeypatch.setattr(citizens, "try_connect", self._connect)
         monkeypatch.setattr(detours, "process_answers", self._probe)
-        citizen: Any = SimpleNamespace(request=self._witness)
+        line = await self._listen("citizen", forwards) if has_lines else None
+        actor = RayPath("", introduction._replace(line=line))
+        self.citizen = CitizenPeer(actor, NO_SECRET)
+        self.citizen.request = self._witness
         helpers = Helpers(
-            lambda: self.coordinator, lambda: list(self.relays.values()), lambda: [citizen]
+            lambda: self.coordinator, lambda: list(self.relays.values()), lambda: [self.citizen]
         )
         self.hosts = RayHosts("shop", helpers, AsyncMock(), None)
 
-    async def _relay(self, path: RayPath, forwards: bool) -> Peer:
+    async def _listen(self, name: str, forwards: bool) -> Any:
         def new_peer(*_: object) -> HostPeer:
-            peer = HostPeer(path, NO_SECRET)
+            peer = HostPeer(self.paths[name], NO_SECRET)
             peer.find_line = AsyncMock(return_value=None)  # so that results name the relay
             return peer
 
         table = {ASK_HOST: RelayedHosts("shop", new_peer).forward} if forwards else {}
         self.servers.append(server := LineServer(line_methods(NO_SECRET, table)))
-        relay = Peer(SimpleNamespace(), NO_SECRET)
-        relay.line = await connect(await server.listen("127.0.0.1"), SOON_S)
-        return relay
+        return await server.listen("127.0.0.1")
 
     async def _connect(self, address: Any) -> Any:
-        return await try_connect(address) if self.is_linked else None
+        is_blocked = address[2] == self.host.key and not self.is_linked
+        return None if is_blocked else await try_connect(address)
 
     async def _probe(self, *_: object) -> bool:
         self.probes += 1
@@ -141,9 +146,10 @@ def play(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
     monkeypatch.setattr(detours, "own_ip_toward", lambda _: "10.0.0.1")
     record = SimpleNamespace(address=ADDRESS)
     monkeypatch.setattr(detours, "actor_record", AsyncMock(return_value=record))
-    for name in ("SILENCE_S", "CHECK_INTERVAL_S", "ASK_CITIZENS_AFTER_S"):
+    for name in ("SILENCE_S", "CHECK_INTERVAL_S", "ASK_CITIZENS_AFTER_S", "HEAD_START_S"):
         monkeypatch.setattr(detours, name, 0.02)
     monkeypatch.setattr(detours, "PROCESS_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(detours, "_CITIZEN_TIMEOUT_S", 0.2)
     monkeypatch.setattr(citizens, "RECONNECT_DELAY_S", 10 * SOON_S)
 
     def play(
@@ -157,6 +163,7 @@ def play(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
             async with asyncio.timeout(SOON_S):
                 await scenario(scene)
             scene.hosts.close()
+            scene.citizen.close()
             for server in scene.servers:
                 server.close()
 
@@ -232,6 +239,33 @@ def test_another_relay_takes_over_from_one_that_loses_the_host(play):
         scene.relays["first"].line.close()
         assert isinstance(await scene.ask(), ProcessLost)
         await scene.asks_until("second")
+
+    play(scenario)
+
+
+def test_a_citizen_forwards_calls_until_a_relay_can(play, warnings):
+    async def scenario(scene):
+        scene.verdict = False  # a slow machine must not cause the other warning
+        scene.paths["citizen"].is_open.set()
+        await scene.block(*scene.relays)
+        await scene.retries_until(warnings)
+        assert await scene.ask() == "citizen"
+        (warning,) = warnings()
+        assert "through a relay" in warning
+        scene.paths["second"].is_open.set()
+        await scene.asks_until("second")
+
+    play(scenario)
+
+
+def test_a_citizen_forwards_calls_again_after_losing_its_line(play):
+    async def scenario(scene):
+        scene.paths["citizen"].is_open.set()
+        await scene.block(*scene.relays)
+        await scene.retries_until(lambda: scene.paths["citizen"].calls.count("ping"))
+        scene.citizen.line.close()
+        assert isinstance(await scene.ask(), ProcessLost)
+        assert await scene.ask("hurry") == "citizen"
 
     play(scenario)
 

@@ -12,6 +12,7 @@ FAULT_S = 20.0
 """How long a fault lasts. Ray needs three times as long to give up on a node."""
 
 MAX_PAUSE_S = 4.0
+MAX_DETOUR_S = 5.0
 MAX_REPAIR_S = 90.0
 STEADY_S = 8.0
 

@@ -8,7 +8,7 @@ import random
 import sys
 from collections.abc import Callable
 from concurrent.futures import Future
-from functools import partial
+from functools import cache, partial
 from importlib import import_module
 from types import SimpleNamespace
 from typing import Any
@@ -27,7 +27,15 @@ from paxos_ray.lines import local
 from paxos_ray.lines.server import LineServer, ServedLine
 from paxos_ray.serving import applied_log
 from paxos_ray.system import real_time
-from paxos_ray.transport import failover, link, probes, ray_calls, ray_internals, worker_process
+from paxos_ray.transport import (
+    failover,
+    hosts,
+    link,
+    probes,
+    ray_calls,
+    ray_internals,
+    worker_process,
+)
 from tests.virtual.cluster import Cluster, Handle, ProcessExit
 from tests.virtual.loop import ProcessLoop, current
 from tests.virtual.network import address, machine_at
@@ -137,6 +145,7 @@ def _sockets(patch: pytest.MonkeyPatch, loop: ProcessLoop) -> dict[Any, Any]:
         local.connected: lambda _: None,
         local.listening: no_unix_socket,
         probes._connect_s: connect_s,
+        probes.own_ip_toward: lambda _: address(current.get().machine),
         probes.process_answers: process_answers,
         requests._probe_process: probe_process,
     }
@@ -186,6 +195,9 @@ def _ray(patch: pytest.MonkeyPatch) -> dict[Any, Any]:
         place = process.actor.address
         return Surroundings(process.node, place[0], place, False, False, exit_process)
 
+    new_hosts = hosts.relayed_hosts.__wrapped__
+    hosts_of = cache(lambda _process, *arguments: new_hosts(*arguments))
+
     patch.setattr("ray.is_initialized", lambda: True)
     patch.setattr("ray.get_runtime_context", _RuntimeContext)
     patch.setattr("ray.nodes", lambda: Cluster.running.records())
@@ -198,6 +210,7 @@ def _ray(patch: pytest.MonkeyPatch) -> dict[Any, Any]:
         applied_log.end_process: exit_process,
         chunks.in_store: list,
         endpoints.ray_surroundings: surroundings,
+        hosts.relayed_hosts: lambda *arguments: hosts_of(current.get(), *arguments),
         metrics.metrics_listener: lambda *_: lambda report: None,
         ray_calls.as_remote: as_remote,
         ray_internals.actor_record: lambda handle: Cluster.running.record_of(handle),
