@@ -233,6 +233,13 @@ TARGETS = {
         Target("gateway.pipelined_increment_over_node", "pipelined, rates", "×", 0.5, False),
         Target("gateway.pipelined_actor_call_over_node", "the same for an actor", "×", 0.5, False),
         Target("gateway.first_result_over_folder", "start → first result ÷ folder", "×", 1, True),
+        Target("wide.step_dicts.30000", "dicts to a step ÷ pickle", "×", 5, True),
+        Target("wide.step_frozen_dataclasses.30000", "frozen records ÷ pickle", "×", 5, True),
+        Target("wide.step_mutable_dataclasses.30000", "mutable records ÷ pickle", "×", 5, True),
+        Target("wide.step_chat_history.1000", "chat history ÷ with key=", "×", 1.5, True),
+        Target(
+            "wide.keyed_call_dicts.30000", "dicts to a call with a key ÷ without", "×", 1.5, True
+        ),
         Target("wide.query_dataclasses.30000", "query of dataclasses ÷ pickle", "×", 1.5, True),
         Target("wide.return_bytes.3000000", "3 MB from a method ÷ from a query", "×", 3, True),
         Target("wide.large_map_put.100", "large_map.put of 100 B ÷ map.put", "×", 2, True),

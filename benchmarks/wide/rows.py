@@ -8,8 +8,9 @@ import os
 import pickle
 from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from benchmarks.wide.arguments import PASSES, Reader, records
 from benchmarks.wide.bench import Bench
 from benchmarks.wide.subjects import items
 
@@ -77,3 +78,47 @@ def messages_in_turn(bench: Bench, size: int) -> Pair:
         bench.await_messages()
 
     return in_turn, from_program
+
+
+def _readers(bench: Bench) -> Any:
+    return bench.island.actors("readers", Reader, hosts=1)
+
+
+def _pass_records(bench: Bench, kind: str, size: int) -> Pair:
+    reader, values = _readers(bench)[kind], records(kind, size)
+    return (
+        partial(reader.pass_records, kind, size),
+        lambda: [pickle.dumps(values) for _ in range(PASSES)],
+    )
+
+
+@row(300, "pickling them")
+def step_dicts(bench: Bench, size: int) -> Pair:
+    """Pass this many dicts to each of a run's steps."""
+    return _pass_records(bench, "dict", size)
+
+
+@row(300, "pickling them")
+def step_frozen_dataclasses(bench: Bench, size: int) -> Pair:
+    """Pass this many frozen dataclasses to each of a run's steps."""
+    return _pass_records(bench, "frozen", size)
+
+
+@row(300, "pickling them")
+def step_mutable_dataclasses(bench: Bench, size: int) -> Pair:
+    """Pass this many mutable dataclasses to each of a run's steps."""
+    return _pass_records(bench, "mutable", size)
+
+
+@row(10, "with key=")
+def step_chat_history(bench: Bench, size: int) -> Pair:
+    """Pass a growing chat history to each of this many steps."""
+    chat = _readers(bench)["chat"].chat
+    return partial(chat, size, False), partial(chat, size, True)
+
+
+@row(300, "without a key")
+def keyed_call_dicts(bench: Bench, size: int) -> Pair:
+    """Pass this many dicts to a call with an idempotency key."""
+    read, values = _readers(bench)["calls"].read, records("dict", size)
+    return lambda: read.options(idempotency_key=bench.new_name())(values), partial(read, values)

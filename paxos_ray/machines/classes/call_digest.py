@@ -18,15 +18,17 @@ import copyreg
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import timezone
-from functools import lru_cache, partial, reduce
+from functools import cache, lru_cache, partial, reduce
 from hashlib import blake2b, sha256
 from inspect import Parameter
-from operator import getitem, or_
+from itertools import repeat
+from operator import add, getitem, or_
 from pathlib import PurePath
 from types import BuiltinFunctionType, CodeType, UnionType
 from typing import Any, Final, Generic, Literal, NamedTuple
 from urllib import parse
 from uuid import UUID
+from weakref import proxy
 from zoneinfo import ZoneInfo
 
 from paxos_ray.machines.classes.decorators import methods_of
@@ -40,8 +42,17 @@ from paxos_ray.machines.user_code.digests.array_contents import (
     table_content,
     tensor_content,
 )
+from paxos_ray.machines.user_code.digests.columns import (
+    CONTAINERS,
+    MIN_ITEMS,
+    Column,
+    ColumnEncoder,
+    Encodings,
+)
 from paxos_ray.machines.user_code.digests.structural_digest import (
+    ATOM_ENCODERS,
     DIGEST_BYTES,
+    MAX_INLINE_BYTES,
     StructureReader,
     read_with,
 )
@@ -239,6 +250,7 @@ class _UnorderedReader(StructureReader):
     has_union = False
     varies = False
     """Whether the value has other `CallForms`."""
+    _columns: _Columns | None = None
 
     def _object(self, value: Any) -> bytes:
         self.has_tables = self.has_tables or is_table(value) or is_frame(value)
@@ -258,6 +270,11 @@ class _UnorderedReader(StructureReader):
 
     def _parts(self, value: Any) -> bytes:
         kind: Any = type(value)
+        if kind in CONTAINERS and len(value) >= MIN_ITEMS and not self._cyclic:
+            self._columns = self._columns or _Columns(self)
+            if by_columns := self._columns.encode(value):
+                self._parts_read += len(value)
+                return by_columns
         if kind in MAPPINGS or (isinstance(value, dict) and kind.__eq__ is dict.__eq__):
             # Read the keys first, because the objects in a cycle are numbered in the order they are
             # read.
@@ -272,6 +289,54 @@ class _UnorderedReader(StructureReader):
 
     def _class(self, cls: type) -> bytes:
         return b"c" + self.of(cls.__name__)
+
+
+class _Columns(ColumnEncoder):
+    """Computes an `_UnorderedReader`'s encoding of large plain data that has no cycles."""
+
+    def __init__(self, reader: _UnorderedReader) -> None:
+        super().__init__()
+        self._reader = proxy(reader)  # a cycle would keep the arguments alive
+
+    def _others(self, values: Column) -> Encodings:
+        kind = type(values[0])
+        if kind is str:
+            return _framed(b"s", map(str.encode, values, repeat("utf-8"), repeat("surrogatepass")))
+        if kind is int:
+            return _framed(b"i", map(b"%x".__mod__, values))
+        return map(ATOM_ENCODERS[float] if kind is float else self._reader.of, values)
+
+    def _sequences(self, kind: type, contents: Encodings) -> Encodings:
+        return _hashed(b"l(" if kind is list else b"t(", contents)
+
+    def _pairs(self, keys: Encodings, values: Encodings) -> Encodings:
+        return _framed(b"b", map(add, keys, values))
+
+    def _dicts(self, rows: Iterable[Encodings], sizes: list[int]) -> Encodings:
+        of = self._reader.of
+        return _hashed(b"l(" + of(dict) + of(of(None)), map(b"".join, rows))
+
+
+def _framed(tag: bytes, contents: Encodings) -> Encodings:
+    heads = _heads(tag)
+    for content in contents:
+        if (size := len(content)) <= MAX_INLINE_BYTES:
+            yield heads[size] + content
+        else:
+            yield tag + b"#" + blake2b(content, digest_size=DIGEST_BYTES).digest()
+
+
+@cache
+def _heads(tag: bytes) -> list[bytes]:
+    return [b"%b%d:" % (tag, size) for size in range(MAX_INLINE_BYTES + 1)]
+
+
+def _hashed(head: bytes, contents: Encodings) -> Encodings:
+    copy = blake2b(head, digest_size=DIGEST_BYTES).copy  # faster than creating a hasher
+    for content in contents:
+        hasher = copy()
+        hasher.update(content)
+        yield b"#" + hasher.digest()
 
 
 class _ContentReader(_UnorderedReader):

@@ -69,6 +69,7 @@ def copied(value):
 EQUAL = {
     "atoms": [(None, True, 1, 2**70, 1.5, 1j, "é", b"a", bytearray(b"a"))],
     "dict": [{"a": 1, "b": [2]}, {"b": [2], "a": 1}],
+    "rows": [[{"n": n, "text": "x" * 100 * n} for n in range(16)]],
     "set": [{"a", "b", 3}],
     "frozenset": [frozenset("ab")],
     "date": [date(2026, 1, 2)],

@@ -16,13 +16,20 @@ from dataclasses import dataclass
 from datetime import date
 from functools import partial
 from hashlib import blake2b
+from itertools import repeat
 from operator import is_
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.durable.workflows.replay.contents import array_content, declared_fields
-from paxos_ray.durable.workflows.replay.step_identity import Seen, digest_of, parts_of
+from paxos_ray.durable.workflows.replay.step_identity import (
+    ATOMS,
+    Seen,
+    digest_of,
+    digests_of_atoms,
+    parts_of,
+)
 from paxos_ray.machines.classes.call_digest import MAPPINGS
 from paxos_ray.machines.user_code.digests.array_contents import (
     is_instance,
@@ -30,10 +37,10 @@ from paxos_ray.machines.user_code.digests.array_contents import (
     table_content,
     tensor_content,
 )
+from paxos_ray.machines.user_code.digests.columns import MIN_ITEMS
 from paxos_ray.machines.user_code.user_modules import is_user_module
 
 _VERSION: Final = Version.CONTENTS
-_ATOMS: Final = frozenset((str, bytes, bytearray, int, float, bool, type(None)))
 _LARGE_PARTS: Final = 1_000  # a value with more parts is not reread for each step
 _PART_BYTES: Final = 1_000  # this many bytes of a string count as one part
 _MAX_KEPT: Final = 8  # cached large values without weak reference support, such as lists
@@ -123,7 +130,7 @@ class FieldReader:
 
     def _has_any(self, argument: Any) -> bool:
         """Return whether an argument has content that the step's identity does not cover."""
-        if type(argument) in _ATOMS:
+        if type(argument) in ATOMS:
             return False
         if id(argument) in self._large or self.can_read(argument):
             return True
@@ -156,6 +163,8 @@ class FieldReader:
             part = self._items(dict(enumerate(value)))
         elif isinstance(value, set | frozenset | date):
             part = self._leaf(value)
+        elif is_builtin and (records := self._flat_records(value)):
+            part = records
         else:
             parts = parts_of(value, Seen(), _VERSION)
             part = self._sequence([type(value).__name__] if parts is None else parts)
@@ -169,20 +178,41 @@ class FieldReader:
 
     def _member(self, value: Any) -> _Part:
         self._parts_read += _size(value)
-        return self._leaf(value) if type(value) in _ATOMS else self._part(value)
+        return self._leaf(value) if type(value) in ATOMS else self._part(value)
 
     def _sequence(self, values: Iterable[Any]) -> _Part:
         items = []
         nested = []
         for value in values:
             self._parts_read += _size(value)
-            if type(value) in _ATOMS:
+            if type(value) in ATOMS:
                 items.append(value)
             else:
                 part = self._part(value)
                 items.append((part.digest,))
                 nested.append(part.fields)
         return _Part(digest_of(items, _VERSION), _merged(nested))
+
+    def _flat_records(self, records: Any) -> _Part | None:
+        """Compute `_sequence` by columns, if it has many records whose fields are all atoms."""
+        if len(records) < MIN_ITEMS or len(set(map(type, records))) > 1:
+            return None
+        first = records[0]
+        kind = type(first)
+        # The instances of a pydantic model can have different fields.
+        if hasattr(kind, "model_fields") or declared_fields(first) is None:
+            return None
+        if id(self._actor) in map(id, records) or _array_content(first) is not None:
+            return None
+        columns = {
+            name: list(map(getattr, records, repeat(name), repeat(self)))  # missing is not an atom
+            for name in sorted(self._fields(first) or ())
+        }
+        if not columns or not all(ATOMS.issuperset(map(type, each)) for each in columns.values()):
+            return None
+        self._parts_read += len(records) + sum(sum(map(_size, each)) for each in columns.values())
+        fields = {f"{kind.__name__}.{n}": _joined(digests_of_atoms(c)) for n, c in columns.items()}
+        return _Part(digest_of([(digest_of(kind.__name__),)] * len(records), _VERSION), fields)
 
     def _items(self, items: dict[Any, Any]) -> _Part:
         found = [_named(f"[{key!r}]", self._member(value)) for key, value in items.items()]

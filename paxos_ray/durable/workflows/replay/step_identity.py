@@ -18,11 +18,13 @@ from functools import lru_cache, partial
 from hashlib import blake2b
 from http import HTTPStatus
 from inspect import CO_COROUTINE, iscoroutinefunction
-from operator import attrgetter
+from itertools import chain, repeat
+from operator import add, attrgetter
 from pathlib import PurePath
-from types import CodeType, FunctionType, MethodType
+from types import CodeType, FunctionType, GeneratorType, MethodType
 from typing import Any, Final
 from uuid import UUID
+from weakref import proxy
 
 from paxos_ray.durable.code.code_reader import remote_name
 from paxos_ray.durable.workflows.journal import Entry, Version
@@ -40,14 +42,25 @@ from paxos_ray.handles.methods import Method
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.classes.call_digest import MAPPINGS
 from paxos_ray.machines.user_code.bytecode import nested_code
+from paxos_ray.machines.user_code.digests.columns import (
+    CONTAINERS,
+    MIN_ITEMS,
+    Column,
+    ColumnEncoder,
+    Encodings,
+    NotPlain,
+)
 from paxos_ray.machines.user_code.digests.structural_digest import cell_content
 from paxos_ray.machines.values.checks import native
 
 _LOADS: Final = frozenset(("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"))
 _PLAIN: Final = str, int, float
+ATOMS: Final = frozenset((*_PLAIN, bytes, bytearray, bool, type(None)))
+"""The types whose values have no parts."""
 
 _UNORDERED: Final = (*MAPPINGS, set, frozenset)
 _MAX_CHECKSUMS: Final = 32
+_MAX_INLINE_BYTES: Final = 1024  # since version 5, only an object with a longer encoding is hashed
 _CACHED: Final = 1024  # the size of each cache
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
 _BY_TEXT: Final = (date, time, timedelta, Decimal, UUID, PurePath, range, complex)
@@ -71,6 +84,7 @@ class Seen(dict[int, tuple[bytes, Any]]):
     """The objects whose content the digest ignored."""
     varies = False
     """Whether an earlier Python may have computed another digest. See `RecordedDigests`."""
+    columns: _Columns | None = None
 
 
 def target_of(function: Callable[..., Any]) -> Target:
@@ -115,8 +129,8 @@ def _target_named(name: str, is_async: int) -> Target:
 
 
 @lru_cache(maxsize=_CACHED)
-def _encode_function(name: str) -> bytes:
-    return _joined([_encode(name, Seen(), Version.FIRST)])
+def _encode_function(name: str, version: int) -> bytes:
+    return _encode([name], Seen(), version)
 
 
 def digest_of_call(call: Call, version: int, seen: Seen) -> str:
@@ -124,11 +138,11 @@ def digest_of_call(call: Call, version: int, seen: Seen) -> str:
     function, args, kwargs = call
     if not _counts_by_name(function):
         return digest_of(call, version, seen)
-    name = _encode_function(function.__name__)
+    name = _encode_function(function.__name__, version)
     seen[id(function)] = name, function
-    arguments = _joined([_encode(each, seen, version) for each in args])
-    keywords = _encode(kwargs, seen, version) if kwargs else _EMPTY
-    return blake2b(_joined((name, arguments, keywords)), digest_size=8).hexdigest()
+    arguments = _joined(b"".join([_encode(each, seen, version) for each in args]), version)
+    keywords = _encode(kwargs, seen, version) if kwargs else _joined(b"", version)
+    return blake2b(_joined(name + arguments + keywords, version), digest_size=8).hexdigest()
 
 
 def digest_of(value: Any, version: int = Version.FIRST, seen: Seen | None = None) -> str:
@@ -138,6 +152,12 @@ def digest_of(value: Any, version: int = Version.FIRST, seen: Seen | None = None
     """
     encoded = _encode(value, Seen() if seen is None else seen, version)
     return blake2b(encoded, digest_size=8).hexdigest()
+
+
+def digests_of_atoms(values: Column) -> list[str]:
+    """Return `digest_of` each value. Their types must be among the `ATOMS`."""
+    encodings = _Columns(Seen(), Version.FIRST).column(values)
+    return [blake2b(encoded, digest_size=8).hexdigest() for encoded in encodings]
 
 
 def arguments_of(call: Call) -> list[Any]:
@@ -155,13 +175,13 @@ def checksums_of(call: Call, version: int, seen: Seen) -> bytes:
 
 
 def objects_in(value: Any, version: int) -> list[Any]:
-    """Return the objects that a value's digest visits, except strings, bytes and numbers."""
+    """Return the objects that a value's digest visits. Plain data and records may be missing."""
     seen = Seen()
     _encode(value, seen, version)
     return [each for _, each in seen.values()]
 
 
-def is_default(field: Field, seen: Seen) -> bool:
+def is_default(field: Field, seen: Seen, version: int = Version.NAMED_FIELDS) -> bool:
     """Return whether a field has its default value.
 
     Factories are not called because they may have side effects.
@@ -169,11 +189,10 @@ def is_default(field: Field, seen: Seen) -> bool:
     kind = type(field.value)
     if kind is field.factory:
         if (fields := fields_of(field.value)) is not None:
-            return all(is_default(each, seen) for each in fields)
+            return all(is_default(each, seen, version) for each in fields)
         return kind in (tuple, list, dict, set, frozenset) and not field.value
     if kind.__name__ != type(field.default).__name__:
         return False
-    version = Version.NAMED_FIELDS
     return _encode(field.value, seen, version) == _encode(field.default, Seen(), version)
 
 
@@ -189,6 +208,11 @@ def _encode(value: Any, seen: Seen, version: int) -> bytes:
         return b"r%a;" % value
     if id(value) not in seen:  # `seen` holds the value so that its ID is not reused
         seen[id(value)] = b"^", value  # placeholder for circular references
+        if kind in CONTAINERS and len(value) >= MIN_ITEMS and version >= Version.NAMED_FIELDS:
+            seen.columns = seen.columns or _Columns(seen, version)
+            if by_columns := seen.columns.encode(value):
+                seen[id(value)] = by_columns, value
+                return by_columns
         parts = parts_of(value, seen, version)
         if parts is None:
             parts = [kind.__name__]
@@ -197,17 +221,112 @@ def _encode(value: Any, seen: Seen, version: int) -> bytes:
         encoded_parts = [_encode(part, seen, version) for part in parts]
         if isinstance(value, _UNORDERED):
             encoded_parts.sort()
-        seen[id(value)] = _joined(encoded_parts), value
+            if len(encoded_parts) > 1 and encoded_parts[1][0] in b"#(":
+                encoded_parts.insert(0, _unordered_mark(version))
+        seen[id(value)] = _joined(b"".join(encoded_parts), version), value
     encoded, _ = seen[id(value)]
     return encoded
 
 
-def _joined(encoded_parts: Iterable[bytes]) -> bytes:
-    """Return the encoding of an object made up of the given parts."""
-    return b"#" + blake2b(b"".join(encoded_parts), digest_size=16).digest()
+def _joined(content: bytes, version: int) -> bytes:
+    """Return the encoding of an object, given the joined encodings of its parts."""
+    if len(content) <= _MAX_INLINE_BYTES and version >= Version.PORTABLE_DIGESTS:
+        return b"(%b)" % content
+    return b"#" + blake2b(content, digest_size=16).digest()
 
 
-_EMPTY: Final = _joined(())
+def _unordered_mark(version: int) -> bytes:
+    """Return what precedes several sorted objects, so that no list of them is equal by chance."""
+    return b"u" if version >= Version.PORTABLE_DIGESTS else b""
+
+
+class _Columns(ColumnEncoder):
+    """Computes `_encode` for large plain data and the records in it.
+
+    It rejects any other object that could be part of a cycle, whose encoding depends on the order
+    of the walk, and any that callers look for in `Seen`.
+    """
+
+    def __init__(self, seen: Seen, version: int) -> None:
+        super().__init__()
+        self._seen = proxy(seen)  # a cycle would keep the arguments alive
+        self._version = version
+        self._most_inline = _MAX_INLINE_BYTES if version >= Version.PORTABLE_DIGESTS else -1
+
+    def _others(self, values: Column) -> Encodings:
+        first, seen, version = values[0], self._seen, self._version
+        kind = type(first)
+        if kind is str:
+            return (b"s%d:%b" % (len(v), v.encode("utf-8", "surrogatepass")) for v in values)
+        if kind is int:
+            return map(b"i%x;".__mod__, values)
+        if kind in (float, bool, type(None)):
+            return map(b"r%a;".__mod__, values)
+        is_set = kind is set or kind is frozenset
+        if kind in ATOMS or (is_set and ATOMS.issuperset(map(type, chain.from_iterable(values)))):
+            return (_encode(value, seen, version) for value in values)
+        # A proxy's `__class__` is that of its target.
+        if callable(first) or set(map(attrgetter("__class__"), values)) != {kind}:
+            raise NotPlain
+        parts = parts_of(first, seen, version)
+        if type(parts) is list and isinstance(first, (Enum, *_BY_TEXT)):
+            return (_encode(value, seen, version) for value in values)
+        if hasattr(kind, "__index__") or hasattr(kind, "__float__"):  # some tensors are numbers
+            raise NotPlain
+        if parts is None:
+            seen.by_type = seen.by_type or []
+            seen.by_type += values
+            return repeat(_encode([kind.__name__], seen, version), len(values))
+        # The instances of a pydantic model can have different fields.
+        if type(parts) is GeneratorType and not hasattr(kind, "model_fields"):
+            return self._nested(values, self._records)
+        raise NotPlain
+
+    def _records(self, records: Column) -> Encodings:
+        """See `_parts_by_name`."""
+        fields = sorted(fields_of(records[0]) or (), key=attrgetter("name"))
+        names = self.column([type(records[0]).__name__] * len(records))
+        columns = [self._field(field, records) for field in fields]
+        return self._sequences(list, map(b"".join, zip(names, *columns, strict=True)))
+
+    def _field(self, field: Field, records: Column) -> Iterator[bytes]:
+        name, _, default, factory = field
+        values = list(map(getattr, records, repeat(name), repeat(default)))
+        label, blank = (_encode(each, Seen(), self._version) for each in (name, default))
+        defaults: dict[tuple[type, bytes], bool] = {}
+        for value, encoded in zip(values, self.column(values), strict=True):
+            is_omitted: bool | None = False
+            if encoded == blank or type(value) is factory:
+                if (is_omitted := defaults.get(key := (type(value), encoded))) is None:
+                    is_omitted = is_default(field._replace(value=value), Seen(), self._version)
+                    defaults[key] = is_omitted
+            yield b"" if is_omitted else label + encoded
+
+    def _sequences(self, kind: type, contents: Encodings) -> Encodings:
+        version, most = self._version, self._most_inline
+        return (b"(%b)" % c if len(c) <= most else _joined(c, version) for c in contents)
+
+    def _pairs(self, keys: Encodings, values: Encodings) -> Encodings:
+        return self._sequences(tuple, map(add, keys, values))
+
+    def _dicts(self, rows: Iterable[Encodings], sizes: list[int]) -> Encodings:
+        mark = _unordered_mark(self._version)
+        marks = [mark if size > 1 else b"" for size in sizes]
+        return self._sequences(dict, map(add, marks, map(b"".join, map(sorted, rows))))
+
+    def _table(self, keys: list[bytes], columns: list[Encodings], sizes: list[int]) -> Encodings:
+        if self._most_inline < 0:
+            yield from super()._table(keys, columns, sizes)
+            return
+        # No item of a short dict is hashed, so its items are in the order of their keys.
+        mark = _unordered_mark(self._version) if len(keys) > 1 else b""
+        items = b"".join(b"(%b%%b)" % key.replace(b"%", b"%%") for key in keys)
+        template, most = b"(%b%b)" % (mark, items), self._most_inline + len(b"()")
+        for row in zip(*columns, strict=True):
+            if len(encoded := template % row) > most:
+                pairs = map(_joined, map(add, keys, row), repeat(self._version))
+                encoded = _joined(mark + b"".join(sorted(pairs)), self._version)
+            yield encoded
 
 
 def parts_of(value: Any, seen: Seen, version: int) -> Any:
@@ -225,7 +344,7 @@ def parts_of(value: Any, seen: Seen, version: int) -> Any:
         and isinstance(value, tuple)
         and (fields := fields_of(value))
     ):
-        return _parts_by_name(value, fields, seen)
+        return _parts_by_name(value, fields, seen, version)
     if isinstance(value, _COLLECTIONS):
         return value
     if isinstance(value, MAPPINGS):
@@ -254,11 +373,11 @@ def parts_of(value: Any, seen: Seen, version: int) -> Any:
     if version < Version.NAMED_FIELDS:
         return _parts_by_position(value)
     if (fields := fields_of(value)) is not None:
-        return _parts_by_name(value, fields, seen)
+        return _parts_by_name(value, fields, seen, version)
     return array_content(value)
 
 
-def _parts_by_name(record: Any, fields: list[Field], seen: Seen) -> Iterator[Any]:
+def _parts_by_name(record: Any, fields: list[Field], seen: Seen, version: int) -> Iterator[Any]:
     """Yield a record's class name and non-default fields.
 
     Omitting defaults lets a record gain a field. The class name is included because another class
@@ -266,7 +385,7 @@ def _parts_by_name(record: Any, fields: list[Field], seen: Seen) -> Iterator[Any
     """
     yield type(record).__name__
     for field in sorted(fields, key=attrgetter("name")):
-        if not is_default(field, seen):
+        if not is_default(field, seen, version):
             yield field.name
             yield field.value
 

@@ -39,7 +39,7 @@ from paxos_ray.released_names import digest_name, keep_names
 DIGEST_BYTES = 16
 """The size of a digest, in bytes."""
 
-_MAX_INLINE_BYTES = 256
+MAX_INLINE_BYTES = 256
 
 _MEMOIZE_ABOVE_PARTS = 32
 """Objects with more parts than this are memoized, so each is read only once.
@@ -346,7 +346,7 @@ def _text(text: str) -> bytes:
 
 
 def _framed(tag: bytes, content: bytes) -> bytes:
-    if len(content) > _MAX_INLINE_BYTES:
+    if len(content) > MAX_INLINE_BYTES:
         return b"%c#" % tag + _digest(content)
     return b"%c%d:%b" % (tag, len(content), content)
 
