@@ -15,10 +15,14 @@ from pathlib import Path
 from time import clock_gettime, perf_counter
 from typing import NamedTuple
 
+import ray
+
 import paxos_ray
 from benchmarks.counters import CITIZENS, local_ray
-from benchmarks.wide.bench import Bench
+from benchmarks.wide import interfaces  # noqa: F401 (adds its rows and those of `features`)
+from benchmarks.wide.bench import ISLAND, Bench
 from benchmarks.wide.rows import ROWS, Pair
+from tests.support.gateways import SECRET
 
 _LEAST_S = 0.1  # a shorter call is repeated for this long
 
@@ -47,7 +51,8 @@ def _cpu_s(pids: list[int]) -> dict[int, float]:
     for pid in pids:
         with suppress(OSError):  # it has exited
             times[pid] = clock_gettime(~pid << 3 | 2)  # as in clock_getcpuclockid(3)
-    return times
+    children = os.times()  # those that have exited, such as commands
+    return times | {0: children.children_user + children.children_system}
 
 
 def _time(call: Callable[[], object]) -> tuple[float, float]:
@@ -82,15 +87,20 @@ def _serve(bench: Bench, answer: Callable[[object], None]) -> None:
 def main(folder: str, mode: str) -> None:
     """Start the island, and time rows until the input ends."""
     output = sys.stdout  # keeps printing while Ray's output is hidden
-    storage = Path(folder, "state")
+    storage = str(Path(folder, "state"))
     with ExitStack() as stack:
         if mode == "ray":
             stack.enter_context(local_ray())
-            island = paxos_ray.launch("wide", CITIZENS, storage=str(storage), progress=False)
+            island = paxos_ray.launch(
+                ISLAND, CITIZENS, storage=storage, secret=SECRET, progress=False
+            )
+            address = ray.get_runtime_context().gcs_address
         else:
-            island = paxos_ray.embed("wide", storage=storage)
+            island = paxos_ray.embed(ISLAND, storage=storage, secret=SECRET)
+            address = storage
         stack.callback(island.shutdown)
-        _serve(Bench(island), lambda value: print(json.dumps(value), file=output, flush=True))
+        bench = Bench(island, address, Path(folder), stack)
+        _serve(bench, lambda value: print(json.dumps(value), file=output, flush=True))
 
 
 if __name__ == "__main__":
