@@ -715,10 +715,10 @@ class ActorContext(CallingContext):
         with self._lock:
             if name is None:
                 name = order.default_name if cron else f"{self._invocation.id}+{self._bytes}"
-            upper_bound = (
-                len(self._invocation.active_timers) + len(self._timer_orders) + 1
-            )  # cheap to compute
-            if upper_bound > MAX_TIMERS and self._timers_with(name) > MAX_TIMERS:
+            timers, orders = self._invocation.active_timers, self._timer_orders
+            is_replacement = name in timers and name not in orders
+            may_exceed = not is_replacement and len(timers) + len(orders) >= MAX_TIMERS
+            if may_exceed and self._timers_with(name) > MAX_TIMERS:  # counting them is slow
                 raise TooLarge(
                     f"an actor can have at most {MAX_TIMERS:,} timers: use more actors, or a "
                     "single timer"

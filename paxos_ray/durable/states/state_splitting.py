@@ -8,7 +8,7 @@ It does pass a large one to its file unchanged, however, so the file takes it ou
 import os
 import pickle
 import sys
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from io import BytesIO
 from itertools import count
@@ -89,7 +89,7 @@ class StateSplitter:
         value: Any,
         most_bytes: int | None = None,
         wholes: dict[int, Any] | None = None,
-        ordinary: Container[type] = frozenset(),
+        ordinary: Collection[type] = (),
         loadable: bytes = b"",
     ) -> Packed:
         """Pickle a value, sharing unchanged chunks with an `earlier` copy of its buffers.
@@ -127,7 +127,7 @@ class StateSplitter:
         reduce: Reduce,
         most_bytes: int | None,
         splits: bool,
-        ordinary: Container[type],
+        ordinary: Collection[type],
     ) -> _File:
         file = _File(reduce, most_bytes, splits)
         if splits:

@@ -14,7 +14,7 @@ Applications deployed from source are the exception: only `outlines` of their cl
 import functools
 import pickle
 import sys
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from importlib import import_module
@@ -225,7 +225,7 @@ def pack(
     reduce: Reduce | None = None,
     buffer: BytesIO | None = None,
     keep: Callable[[pickle.PickleBuffer], object] | None = None,
-    ordinary: Container[type] = frozenset(),
+    ordinary: Iterable[type] = (),
 ) -> bytes:
     """Pickle a value.
 
@@ -237,7 +237,8 @@ def pack(
     """
     buffer = buffer or BytesIO()
     pickler = new_pickler(_ValueReducer, buffer, reduce, keep)
-    pickler.known, pickler.ordinary = known, ordinary
+    pickler.known = known
+    pickler.ordinary = {cls for cls in ordinary if cls not in pickler.dispatch_table}
     pickler.dump(value)
     return buffer.getvalue()
 

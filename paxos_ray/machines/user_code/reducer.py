@@ -71,7 +71,7 @@ class Reducer(pickle.Pickler):
     keeps_files = False
     """Whether code keeps the name of its file, for tracebacks."""
     ordinary: Container[type] = frozenset()
-    """The classes whose instances are left to pickle, without a look at each one."""
+    """The classes whose instances reduce themselves. None may be in the `dispatch_table`."""
 
     def __init__(self, file: BytesIO, reduce: Reduce | None, keep: Any) -> None:
         super().__init__(file, protocol=5, buffer_callback=keep)
@@ -81,7 +81,7 @@ class Reducer(pickle.Pickler):
     def reducer_override(self, value: Any) -> Any:
         """See `pickle.Pickler`. Not called for plain values."""
         if type(value) in self.ordinary:
-            return NotImplemented
+            return value.__reduce_ex__(5)  # as pickle would, after a slow search of the table
         if self._reduce is not None and (reduced := self._reduce(value)) is not None:
             return reduced
         if type(value) is CodeType:

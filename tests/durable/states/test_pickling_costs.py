@@ -1,6 +1,7 @@
 """Storing a state takes no more work than it must, and still notices what it must."""
 
-from collections import Counter
+import copyreg
+from collections import ChainMap, Counter
 from dataclasses import dataclass
 from typing import Any
 
@@ -10,6 +11,7 @@ from paxos_ray import CannotSnapshot, QueryWrites, query
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_reducer import StateReducer
 from paxos_ray.machines.user_code import reducer
+from paxos_ray.machines.user_code.by_value import pack, unpack
 from paxos_ray.testing import LocalIsland
 
 ITEMS = 500
@@ -84,6 +86,7 @@ def calls(shelf: Any, monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
     count(ActorClass, "test_load")
     count(StateReducer, "reduce")
+    count(ChainMap, "__missing__")  # cloudpickle's dispatch table
     count(reducer, "reduce_annotated")
     return counts
 
@@ -97,7 +100,13 @@ def test_only_a_changed_state_is_test_loaded(shelf: Any, calls: Counter[str]) ->
 
 def test_ordinary_objects_do_not_pass_the_reducers(shelf: Any, calls: Counter[str]) -> None:
     shelf.add()
-    assert 0 < calls["reduce"] + calls["reduce_annotated"] < ITEMS / 10
+    assert 0 < calls.total() < ITEMS / 10
+
+
+def test_a_registered_reducer_still_applies() -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(copyreg.dispatch_table, Item, lambda item: (int, (item.number,)))
+        assert unpack(pack(Item(7), ordinary=[Item])) == 7
 
 
 def test_changes_are_still_checked(shelf: Any) -> None:
