@@ -389,5 +389,7 @@ class Feature:
     """An actor's arrays, tensors and large bytes are stored in chunks, outside its pickle."""
     INLINE_VALUES: Final = 23
     """A large map's small values are stored with their keys."""
+    EARLIER_HOSTS: Final = 23
+    """A host that predates the level takes over no slots, unless it has joined again."""
     LEASE_DOWNTIME: Final = 23
     """Downtime counts toward a kept lease whose holder does not renew it afterward."""

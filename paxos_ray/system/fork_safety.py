@@ -12,11 +12,13 @@ release the lock that it took.
 
 import logging  # noqa: F401 - its hook must take its lock after ours have waited for other threads
 import os
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from enum import Enum, auto
 from functools import partial
+from importlib import _bootstrap
 from typing import Any
 
 type Hook = Callable[[], object]
@@ -94,6 +96,22 @@ def _renew_locks() -> None:
         namespace[name] = create()
 
 
+def _abandon_imports_of_other_threads() -> None:
+    """Let the child import the modules that other threads were loading for this package.
+
+    Features load on first use, in any thread. Python does not free a module's lock in a child, so
+    importing that module, or a library that it was importing, would block forever.
+    """
+    locks = vars(_bootstrap)["_module_locks"]
+    owners = {name: getattr(lock(), "owner", None) for name, lock in locks.copy().items()}
+    loading = {owner for name, owner in owners.items() if name.startswith("paxos_ray.")}
+    for name, owner in owners.items():
+        if owner in loading and owner != threading.get_ident():
+            locks.pop(name, None)
+            if getattr(getattr(sys.modules.get(name), "__spec__", None), "_initializing", False):
+                del sys.modules[name]
+
+
 def _undo_changes_of_other_threads() -> None:
     for key, (thread, undo) in reversed(_changes.copy().items()):
         if thread != threading.get_ident():
@@ -107,6 +125,7 @@ def _run(hooks: list[Hook]) -> None:
 
 
 on_fork(ForkStep.LOCKS, in_child=_renew_locks)
+on_fork(ForkStep.LOCKS, in_child=_abandon_imports_of_other_threads)
 on_fork(ForkStep.TEMPORARY_CHANGES, in_child=_undo_changes_of_other_threads)
 # Each step is registered separately, so that Python reports its failure and runs the next.
 for _step in ForkStep:

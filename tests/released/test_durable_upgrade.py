@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import paxos_ray
+from paxos_ray.machines.level import LEVEL
 from tests.released.installed import (
     CITIZENS,
     RENEW,
@@ -112,6 +113,38 @@ def test_an_old_host_takes_starts_and_resumes_the_runs_of_new_hosts(tmp_path: Pa
         new.ask("str([run.signal('go') for run in runs])")
         results = new.ask("[run.result(LIMIT_S) for run in runs]")
         assert results == [[paxos_ray.__version__, release]] * KEYS + [[release, release]] * KEYS
+
+
+def test_an_old_host_gets_no_runs_of_a_new_host_once_the_level_has_risen(tmp_path: Path) -> None:
+    """A new host dies during a renewal, before the last old one is replaced."""
+    packages = Packages(tmp_path, SERVED)
+    with old_and_new(packages) as (old, new):
+        old.ask(f"globals().update(runpy.run_path({str(JOBS)!r}))")
+        old.ask("str(island := paxos_ray.launch('shop', 3, progress=False))")
+        old.ask("str(island.actors('jobs', WaitingJob, hosts=2))")
+        new.ask("str(island := paxos_ray.attach('shop')), str(jobs := island.actors('jobs'))")
+
+        def hosts() -> dict[str, int]:
+            found = new.ask(f"[jobs[key].host() for key in range({KEYS})]")
+            return {release: pid for pid, release in found}
+
+        packages.install_beside()
+        new.ask(f"os.kill({hosts()[SERVED]}, 9)")
+        pid = until(lambda: len(found := hosts()) == 2 and found)[paxos_ray.__version__]
+        renewal = "__import__('importlib').import_module('paxos_ray.island.renewal')"
+        new.ask(f"setattr({renewal}, 'renew_hosts', lambda *_: None)")
+        new.ask(RENEW)
+        until(lambda: new.ask("island.status().level") == LEVEL)
+        new.ask(f"str(runs := [jobs[key].work.start() for key in range({KEYS}, {2 * KEYS})])")
+        until(lambda: new.ask("all(run.status().state == 'waiting' for run in runs)"))
+
+        new.ask(f"os.kill({pid}, 9), str([run.signal('go') for run in runs])")
+
+        def states() -> set[str]:
+            return set(new.ask("[run.status().state for run in runs]"))
+
+        until(lambda: states() <= {"completed", "paused"})
+        assert states() == {"completed"}
 
 
 def go_there_and_back(packages: Packages, old: Program) -> None:

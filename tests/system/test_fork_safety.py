@@ -97,6 +97,28 @@ def test_a_child_can_deploy_while_its_parent_is_deploying() -> None:
     """)
 
 
+@pytest.mark.parametrize("module", ["paxos_ray.handles.map", "ssl"])
+def test_a_child_can_load_a_feature_that_another_thread_is_loading(module: str) -> None:
+    run(f"""
+        import paxos_ray.system.fork_safety
+
+        def pause_in_module(frame, *_):
+            if frame.f_globals.get("__name__") == {module!r}:
+                pause()
+
+        def load():
+            from paxos_ray.lines.tls import server_context
+            from paxos_ray.handles.map import Map
+
+        def load_slowly():
+            sys.settrace(pause_in_module)
+            load()
+
+        with paused_in(load_slowly):
+            in_child(load)
+    """)
+
+
 @pytest.mark.slow
 def test_a_child_can_take_each_lock_that_another_thread_holds() -> None:
     check = """

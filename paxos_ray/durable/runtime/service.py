@@ -60,7 +60,7 @@ from paxos_ray.durable.workflows.journal import (
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.watch import follow_events
-from paxos_ray.machines.actors.calls import Store, change_of
+from paxos_ray.machines.actors.calls import Change, Store, change_of
 from paxos_ray.machines.actors.schema.answers import new_actors_of
 from paxos_ray.machines.actors.schema.failure_messages import PINNED_MARK
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
@@ -68,6 +68,7 @@ from paxos_ray.machines.actors.schema.rows import Plain, named
 from paxos_ray.machines.actors.schema.step_rows import AttemptName
 from paxos_ray.machines.classes.decorators import is_concurrent, is_live, is_query
 from paxos_ray.machines.errors import NoContext, TurnCancelled
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.user_code.applications import turn_imports
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import spawn
@@ -201,12 +202,16 @@ class HostService:
         if guard is not None:
             guard.stop.guards.add(guard)
             guard.stop.failure_logs.add(self.failure_log)
+        must_join_again = self._client.level < LEVEL
         try:
             self._has_joined = await ask_island(self._client, join)
             tasks.append(spawn(self._follow_events()))
             tasks.append(spawn(self._import_waits.resume_runs()))
             tasks.append(spawn(self._own_limits.watch()))
             while self._has_joined and self.host.ended is None and not self._client.closed:
+                if must_join_again and self._client.level == LEVEL:
+                    must_join_again = False
+                    tasks.append(spawn(self._join_again(join)))
                 if guard is not None:
                     guard.tick()
                 with self._lock:
@@ -241,6 +246,11 @@ class HostService:
                 self._workflows.steps.tasks.close()
             self._runner.close()
             self._earlier.close()
+
+    async def _join_again(self, join: Change[bool]) -> None:
+        """Tell the store that this host supports the new level. See `ActorHosts.note_new_level`."""
+        with suppress(PaxosError):
+            await ask_island(self._client, join)
 
     def stop(self) -> None:
         """Hand over all slots, because the embedded island is about to stop."""

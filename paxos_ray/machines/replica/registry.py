@@ -178,6 +178,12 @@ class ObjectRegistry:
 
         self.messages.deliver(stamp, apply)
 
+    def note_new_level(self) -> None:
+        """Tell all actor stores that the feature level has risen."""
+        for name, store in self.messages.stores.items():
+            store.note_new_level()
+            self._note_change(name)
+
     def note_clock_jump(self, jump: ClockJump) -> None:
         """Tell all rate limits how far `set_clock` is about to move the wall clock."""
         for name, store in self.messages.stores.items():

@@ -638,6 +638,8 @@ class Replica:
             # The entry lists all citizens, unless one joined later. Such a citizen must exit rather
             # than diverge.
             raise RuntimeError(_level_too_high(level))
+        if level > self.level and level >= Feature.EARLIER_HOSTS:
+            self._objects.note_new_level()
         self.level = max(self.level, level)
         self._objects.keys.large.set_level(self.level)
 

@@ -166,6 +166,10 @@ class HostMethods(StoreBase):
         """Record that the migration with this digest failed for an actor."""
         self._faults.note_failed_migration(digest, error)
 
+    def note_new_level(self) -> None:
+        """See `ActorHosts.note_new_level`."""
+        self._hosts.note_new_level()
+
     def drop_hosts(self) -> None:
         """Drop all hosts when the island becomes held."""
         self._hosts.drop_all()

@@ -150,6 +150,7 @@ class ActorHosts:
         self._hosts: dict[str, HostRecord] = {}
         self.dismissed: list[str] = []
         """The hosts to replace regardless of their code version."""
+        self._earlier: list[str] = []  # see `note_new_level`
 
     @property
     def version(self) -> int:
@@ -242,6 +243,14 @@ class ActorHosts:
         """Mark all hosts for replacement. A held island has none and must not gain any."""
         if self._hosts:
             self.dismiss(context, list(self._hosts))
+
+    def note_new_level(self) -> None:
+        """Note that the running hosts may be of an earlier release, because the level has risen.
+
+        Such a host cannot read what newer ones store from now on. It takes over no slots, and is
+        dismissed once the plan changes. A host of this release avoids that by joining again.
+        """
+        self._earlier = [id for id, record in self._hosts.items() if record.node]
 
     @property
     def refusal(self) -> str | None:
@@ -340,6 +349,7 @@ class ActorHosts:
         """Remove all hosts. They did not die, so no message becomes suspicious."""
         self._hosts.clear()
         self.dismissed = []
+        self._earlier = []
         for slot in self.slots:
             slot.host = ""
             slot.assigned = ""
@@ -358,7 +368,10 @@ class ActorHosts:
             return False
         if record.version != version or record.node:
             # A host retries if the response is lost, and must receive the same response.
-            return (record.node, record.pid) == (node, pid)
+            is_same = (record.node, record.pid) == (node, pid)
+            if is_same and host in self._earlier:
+                self._earlier.remove(host)
+            return is_same
         self._hosts[host] = record._replace(node=node, pid=pid)
         self.retention.note_success(version)
         # This code can start, so no host needs the previous deployment anymore.
@@ -439,6 +452,7 @@ class ActorHosts:
     def _plan(self, context: Context) -> None:
         """Choose the hosts that serve, assign the slots to them, and add and remove hosts."""
         hosts = self._hosts
+        self.dismissed += self._earlier
         ranked = sorted(hosts, key=self._rank)
         available = [id for id in ranked if hosts[id].node and not hosts[id].evicted]
         serving = available[: self._wanted]
@@ -450,6 +464,7 @@ class ActorHosts:
             if id not in serving and id not in starting and id not in owners:
                 del hosts[id]
         self.dismissed = [id for id in hosts if id in self.dismissed]
+        self._earlier = [id for id in self._earlier if id in hosts]
         self._add_missing_hosts()
         self._drop_unused()
         context.publish(HOSTS_CHANGED)
@@ -492,7 +507,11 @@ class ActorHosts:
             for version in dict.fromkeys([slot.version for slot in rest])
         }
         for slot in rest:
-            choices = eligible[slot.version]
+            choices = [
+                id
+                for id in eligible[slot.version]
+                if id not in self._earlier or id in (slot.assigned, slot.host)
+            ]
             if not choices:
                 slot.assigned = ""
                 continue
@@ -517,6 +536,8 @@ class ActorHosts:
         }
         if self.dismissed:  # snapshots of earlier feature levels must not have this key
             snapshot["dismissed"] = self.dismissed.copy()
+        if self._earlier:
+            snapshot["earlier hosts"] = self._earlier.copy()
         return snapshot
 
     def load(self, snapshot: Any) -> None:
@@ -529,6 +550,7 @@ class ActorHosts:
         self._deployments.update(snapshot["deployments"])
         self._hosts = {id: HostRecord(*fields) for id, *fields in snapshot["hosts"]}
         self.dismissed = list(snapshot.get("dismissed", ()))
+        self._earlier = list(snapshot.get("earlier hosts", ()))
         self.slots = list(map(Slot.parse, snapshot["slots"]))
         self.kept.load(snapshot)
         self.retention.load(snapshot)
