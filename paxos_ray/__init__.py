@@ -244,7 +244,9 @@ if TYPE_CHECKING:  # `lazy.export` reads these imports
     from paxos_ray.wire.version import __version__ as __version__
 
 # `system` raises a clear error on Windows.
-lazy.export(globals(), requires="paxos_ray.system")
+lazy.export(
+    globals(), requires="paxos_ray.system", NestedObjectRef="paxos_ray.transport.object_refs"
+)
 
 
 def _prepare_ray_for_source() -> None:

@@ -14,22 +14,23 @@ from types import BuiltinFunctionType, CodeType
 from typing import Any
 
 
-def export(namespace: dict[str, Any], requires: str | None = None) -> None:
+def export(namespace: dict[str, Any], requires: str | None = None, **unlisted: str) -> None:
     """Define the calling package's `__all__`, `__getattr__` and `__dir__`.
 
     Args:
         namespace: The package's `globals()`.
         requires: A module to import before any of the names.
+        **unlisted: The module of each former public name that stored pickles can refer to.
     """
     package = namespace["__name__"]
     modules = _imports_in(sys._getframe(1).f_code, package)  # noqa: SLF001
 
     def load(name: str) -> Any:
-        if name not in modules:
+        if (module := modules.get(name) or unlisted.get(name)) is None:
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
         if requires is not None:
             import_module(requires)
-        namespace[name] = getattr(import_module(modules[name]), name)
+        namespace[name] = getattr(import_module(module), name)
         return namespace[name]
 
     def list_names() -> list[str]:

@@ -64,6 +64,7 @@ actors.placement            wire.reports                        Node
 actors.post                 client.streams.event_buffer         Change
 actors.prospect             island.recovery_plan                Missing Prospect Survivor
 actors.recovery             island.recovery                     prospect recover
+actors.references           transport.object_refs               NestedObjectRef
 actors.response             client.response                     Response
 actors.settings             wire.settings                       Limits Settings Wish=TargetSize
 actors.several              client.gather                       gather wait wait_async

@@ -16,6 +16,7 @@ from paxos_ray.client.feature_level import MAX_LOOP_BLOCK_S
 from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.released_names import keep_names
 from paxos_ray.transport import ray_client
 from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.ray_internals import RAY_CLIENT_MARK
@@ -173,3 +174,6 @@ def _translate_error(error: Exception, limit_s: float | None) -> Exception:
 
 class NestedObjectRef(UserWarning):
     """A warning that is no longer issued. Stored code may refer to it by name."""
+
+
+keep_names(__name__)
