@@ -101,6 +101,7 @@ def test_public_classes_that_an_earlier_release_pickled_are_found(version: str) 
 
 def test_an_earlier_release_finds_the_classes_that_it_knows() -> None:
     classes = run_here(PUBLIC)["public"](type, "paxos_ray")
+    classes["paxos_ray", "NestedObjectRef"] = paxos_ray.NestedObjectRef  # no longer listed
     pickles = {name: pickle.dumps(cls) for name, cls in classes.items()}
     check = "{n: pickle.loads(argument[n]) is cls for n, cls in public(type, 'paxos_ray').items()}"
     found = evaluate(SERVED, PUBLIC, check, pickles)
