@@ -10,6 +10,9 @@ from paxos_ray.machines.standard.base import PAGE_BYTES, PAGE_ENTRIES
 from paxos_ray.machines.standard.set import Set as Machine
 from paxos_ray.machines.values.checks import Duration
 
+_PageQuery = QueryMethod
+"""A `Set.page` that a release up to 0.14 stored refers to this name."""
+
 
 class Set[V = Any](StandardObject):
     """A replicated set that preserves insertion order.

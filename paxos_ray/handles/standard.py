@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from copy import copy
 from dataclasses import replace
 from functools import partial
+from importlib import import_module
 from itertools import chain
 from typing import (
     TYPE_CHECKING,
@@ -152,11 +153,26 @@ class MachineMethod[**P, R]:
 
     def __set_name__(self, owner: type[StandardObject], name: str) -> None:
         machine = owner.machine
+        self._attribute = owner, name
         self._spec = (machine.queries if self.reads else machine.changes)[self.name]
         self.since = self._spec.since
         """The feature level that introduced the method."""
         self.wire_name = qualified(machine.kind, self.name)
         check_comparable(machine.kind, self._spec)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return getattr, self._attribute
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Become this release's method, given one that a release up to 0.18 pickled by value.
+
+        Such a pickle has the checks of its arguments as bytecode, which a later Python cannot run.
+        """
+        wire_name = state["wire_name"]
+        class_name = wire_name.partition(".")[0].title().replace("_", "")
+        members = vars(getattr(import_module(__package__), class_name)).values()
+        namesakes = (each for each in members if getattr(each, "wire_name", "") == wire_name)
+        vars(self).update(vars(max(namesakes, key=lambda each: type(each) is type(self))))
 
     @overload
     def __get__(self, handle: None, owner: type) -> Self: ...

@@ -61,7 +61,7 @@ class MethodSpec:
         fields: The keyword-only options, which count as neither parameters nor arguments.
     """
 
-    # Handles' methods are pickled with their spec, which other releases must be able to load.
+    # Releases up to 0.18 pickled handles' methods with these attributes of their spec.
     __slots__ = (
         *("_checks", "fields", "function", "least", "most", "name", "parameters", "signature"),
         "since",

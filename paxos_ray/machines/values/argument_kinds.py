@@ -1,9 +1,12 @@
 """The argument kinds that standard object methods declare, and their validators."""
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, get_origin, get_type_hints
+from typing import Any, NamedTuple, TypeVar, get_origin, get_type_hints
 
 from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, is_plain
+
+V = TypeVar("V")
+"""The handles' methods that releases up to 0.18 stored refer to this name."""
 
 
 class ArgumentKind(NamedTuple):
