@@ -185,7 +185,7 @@ class AppliedLog:
     async def watch_in_loop(
         self, pool: Executor, watcher: str, sealed_requests: bytes, limit_s: float
     ) -> bytes:
-        """Like `watch`, but on the running event loop. Only a costly call runs in `pool`."""
+        """Serve a `watch` call on the running event loop. Only a costly call runs in `pool`."""
         if len(sealed_requests) <= _MAX_LOOP_REQUEST_BYTES:
             requests = _requests_in(sealed_requests)
             if not self.event_feed.has_backlog(requests):

@@ -206,7 +206,7 @@ class EventFeed:
     async def wait_in_loop(
         self, watcher: str, requests: Sequence[EventRequest], limit_s: float
     ) -> tuple[FoundEvents, ...]:
-        """Like `wait`, but without a thread. All calls must use the same event loop."""
+        """Wait for events as `wait` does, without a thread. All calls must use the same loop."""
         loop, is_due = asyncio.get_running_loop(), asyncio.Event()
         waiter = _Waiter(partial(loop.call_soon_threadsafe, is_due.set))
         with closing(self._searches(watcher, requests, limit_s, waiter)) as searches:

@@ -174,7 +174,7 @@ class ClusterTarget(IslandTarget):
     address: ClusterAddress = None
 
     def on_ray(self, command: str) -> AbstractContextManager[Island]:
-        """Like `attached`, but raises `CommandError` for a directory or a gateway."""
+        """Attach to an island on Ray. Raises `CommandError` for a directory or a gateway."""
         folders.require_cluster(self.address, command, self.name)
         return self.attached()
 
