@@ -153,7 +153,8 @@ class MachineMethod[**P, R]:
 
     def __set_name__(self, owner: type[StandardObject], name: str) -> None:
         machine = owner.machine
-        self._attribute = owner, name
+        if not hasattr(self, "_attribute"):  # a user's subclass may give the method another name
+            self._attribute = owner, name
         self._spec = (machine.queries if self.reads else machine.changes)[self.name]
         self.since = self._spec.since
         """The feature level that introduced the method."""

@@ -20,6 +20,9 @@ from tests.handles.example_object import Whiteboard, WhiteboardMachine
 @pytest.fixture
 def board(paxos_island, monkeypatch):
     monkeypatch.setitem(KINDS, WhiteboardMachine.kind, WhiteboardMachine)  # as `STANDARD` would
+    # A real handle class is part of the package, so pickles refer to it by name.
+    monkeypatch.setattr(Whiteboard, "__module__", "paxos_ray")
+    monkeypatch.setattr(paxos_ray, "Whiteboard", Whiteboard, raising=False)
     return Whiteboard(paxos_island.sequence("x").client, "board")
 
 

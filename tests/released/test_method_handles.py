@@ -44,6 +44,15 @@ def test_the_last_release_loads_its_own_method_from_a_new_pickle():
     assert evaluate(SERVED, METHODS, f"[key for key in methods if not {is_own}]", pickles) == []
 
 
+def test_an_alias_in_a_subclass_leaves_the_pickles_alone():
+    before = pickle.dumps(paxos_ray.Map.put)
+
+    class Stock(paxos_ray.Map):
+        store = paxos_ray.Map.put
+
+    assert pickle.dumps(Stock.store) == before
+
+
 def test_a_stored_method_can_be_called(paxos_island):
     stored = evaluate(SERVED, METHODS, "cloudpickle.dumps(methods['Map', 'put'])")
     put = pickle.loads(stored)
