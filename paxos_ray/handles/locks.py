@@ -1,5 +1,6 @@
 """Handles for replicated locks and semaphores. Like Python's own, they are context managers."""
 
+from types import TracebackType
 from typing import Any
 
 from paxos_ray.client.client import Client
@@ -30,14 +31,24 @@ class EnterableHandle(GrantingHandle):
     def __enter__(self) -> int:
         return self._holding.__enter__()
 
-    def __exit__(self, *exception: Any) -> None:
-        self._holding.__exit__(*exception)
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        at: TracebackType | None,
+    ) -> None:
+        self._holding.__exit__(kind, error, at)
 
     async def __aenter__(self) -> int:
         return await self._holding.__aenter__()
 
-    async def __aexit__(self, *exception: Any) -> None:
-        await self._holding.__aexit__(*exception)
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        at: TracebackType | None,
+    ) -> None:
+        await self._holding.__aexit__(kind, error, at)
 
 
 class Lock(EnterableHandle):

@@ -32,6 +32,9 @@ INTENDED = {
         ),
         "the simulator moved to tests/simulator, as the changelog says",
     ),
+    "`paxos_ray.ActorContext.island.handle` is gone: AttributeError": (
+        "the API reference hid it, and no guide used it"
+    ),
     "`paxos_ray.NestedObjectRef` is gone: importing it fails": (
         "what it warned of is an error now, as the changelog says"
     ),
