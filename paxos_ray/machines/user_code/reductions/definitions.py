@@ -114,7 +114,8 @@ class Trial:
             self._pickler = self.pickling.Pickler.__new__(self.pickling.Pickler)
             self._pickler.reducer_override = self._reduce_loadable
             self._pickler.__init__(self, protocol=5)
-        self.is_running, self._bytes_left = True, MAX_BYTES
+        self.is_running = True
+        self._bytes_left = MAX_BYTES
         try:
             self._pickler.dump(annotation)
         except Exception:  # noqa: BLE001 - pickling runs the user's code
