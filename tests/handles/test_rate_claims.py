@@ -43,14 +43,26 @@ def full_backlog(client):
         client.flow_control.leave(weight, 1)
 
 
+@contextmanager
+def stopped_client():
+    """Block the client's loop. Otherwise a response could arrive before its caller suspends."""
+    resumed = threading.Event()
+    shared_loop().call_soon_threadsafe(resumed.wait, SOON_S)
+    try:
+        yield
+    finally:
+        resumed.set()
+
+
 def compute(seconds):
     time.sleep(seconds)
 
 
 async def request(limiter, **options):
     """Return a task that has sent its request, but has not read the response."""
-    task = asyncio.ensure_future(limiter.acquire_async(**options))
-    await asyncio.sleep(0)
+    with stopped_client():
+        task = asyncio.ensure_future(limiter.acquire_async(**options))
+        await asyncio.sleep(0)
     return task
 
 
@@ -100,16 +112,16 @@ def test_a_burst_s_later_claims_need_fewer_renewals(island):
     claims = machine_of(island)._claims
 
     async def scenario():
-        burst = [asyncio.ensure_future(limiter.acquire_async()) for _ in range(50)]
-        last = asyncio.ensure_future(request_last())
-        await asyncio.gather(*burst, last)
-
-    async def request_last():
+        with stopped_client():
+            burst = [asyncio.ensure_future(limiter.acquire_async()) for _ in range(50)]
+            await asyncio.sleep(0)
         until(lambda: len(rate_claims._unreceived) >= 50)
         acquiring = limiter.acquire_async()
-        acquiring.send(None)  # sends the request, without letting the others resume
+        with stopped_client():
+            acquiring.send(None)  # sends the request, without letting the others resume
         claim_ms = until(lambda: claims._terms.get(51)).claim_ms
         acquiring.close()
+        await asyncio.gather(*burst)
         assert claim_ms >= acquisition.CLAIM_MS + 500
 
     asyncio.run(scenario())
@@ -148,14 +160,13 @@ def test_a_waiter_whose_loop_is_blocked_keeps_its_place(island):
 
 def test_a_grant_that_the_client_discards_is_refunded(island, short_claims):
     limiter = island.rate_limiter("x", 1, period_s=HOUR_S)
-    machine, resumed = machine_of(island), threading.Event()
+    machine = machine_of(island)
 
     async def scenario():
         acquiring = await request(limiter)
         until(limiter.usage)
-        shared_loop().call_soon_threadsafe(resumed.wait, SOON_S)  # as if the process were stopped
-        until(lambda: not machine._requests)
-        resumed.set()
+        with stopped_client():
+            until(lambda: not machine._requests)
         return await asyncio.wait_for(acquiring, SOON_S)
 
     grant = asyncio.run(scenario())
@@ -220,7 +231,8 @@ def test_a_grant_is_returned_once_if_its_callers_event_loop_was_closed(island, s
     work = limiter.acquire_async()
     loop.create_task(work)._log_destroy_pending = False
     loop.call_soon(loop.stop)
-    loop.run_forever()
+    with stopped_client():
+        loop.run_forever()
     loop.close()
     limiter.acquire(timeout_s=SOON_S)
     work.close()  # as the garbage collector would
