@@ -16,7 +16,7 @@ from paxos_ray.retry import Deadline
 from paxos_ray.storage.archives.values import ArchivedValues, PieceSource
 from paxos_ray.storage.backups.encryption import Encryption
 from paxos_ray.wire.errors import StorageError
-from paxos_ray.wire.large_values import REFERENCES_MAP, Content
+from paxos_ray.wire.large_values import REFERENCES_MAP, Content, by_content
 
 RETRY_INTERVAL_S = 2.0
 """The interval between attempts to archive a value that this citizen is missing."""
@@ -164,4 +164,4 @@ def values_put_by(entry: Entry) -> Iterator[Content]:
             batch = decode(entry.body)
             for name, _, arguments in batch.operations if isinstance(batch, Batch) else ():
                 if name == REFERENCES_MAP:
-                    yield from filter(None, map(Content.from_reference, arguments))
+                    yield from by_content((name, argument) for argument in arguments)

@@ -91,10 +91,12 @@ class LargeValues:
 
     def has(self, content: Content) -> bool:
         """Return whether the value is complete and intact, reading it fully if unverified."""
-        return bool(self._verified(content, self._use(content.id)))
+        return bool(content.inline or self._verified(content, self._use(content.id)))
 
     def piece(self, content: Content, number: int) -> bytes | None:
         """Return a verified piece of a value, or None if the value is incomplete or corrupt."""
+        if inline := content.inline:
+            return inline
         copy = self._use(content.id)
         checksums = self._verified(content, copy)
         if not checksums:

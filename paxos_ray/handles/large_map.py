@@ -33,7 +33,7 @@ from paxos_ray.wire.large_values import (
 )
 
 MAX_INLINE_BYTES = 1 << 10
-"""A value of up to this size is stored in place of its reference, which is not much shorter."""
+"""A value of up to this size is stored in its reference, and needs no calls to the voters."""
 
 _RETRY_DELAY_S = 0.2
 _PAGE_KEYS = 1_000
@@ -129,7 +129,7 @@ class LargeMap(Comparable):
         # Equal values can have different pickles, and therefore different references.
         put = self._map.put.keyed(self._scoped_key(map_key, value, ttl_ms))
         if packed.content.size <= MAX_INLINE_BYTES and self._client.level >= Feature.INLINE_VALUES:
-            inline = b"".join(packed.pieces())
+            inline = packed.inlined().reference
             return put(map_key, inline, ttl_ms, ephemeral, timeout_s=deadline.left_s)
         try:
             self._send(packed, deadline)
@@ -204,13 +204,9 @@ class LargeMap(Comparable):
             reference = self._map.get(map_key, timeout_s=deadline.left_s)
             if reference is None:
                 return default
-            if type(reference) is bytes:
-                return unpack_value(bytearray(reference), loads)
-            content = Content.from_reference(reference)
-            if content is None:
-                raise UpgradeNeeded(
-                    f"a later release wrote {key!r} to {self!r}: install that release to read it"
-                )
+            content = self._content(key, reference)
+            if inline := content.inline:
+                return unpack_value(bytearray(inline), loads)
             value_stores = self._client.link.value_stores
             pickled = fetch(value_stores, content, deadline)
             if pickled is not None:
@@ -268,11 +264,17 @@ class LargeMap(Comparable):
         map_prefix = self._prefix + ("" if prefix == "" else text("a prefix", prefix))
         sizes = {}
         deadline = CallDeadline("reading the keys", limit_of(timeout_s))
-        for key, reference in _read_entries(self._map, map_prefix, deadline):
-            content = Content.from_reference(reference)
-            inline_size = len(reference) if type(reference) is bytes else 0
-            sizes[key.removeprefix(self._prefix)] = inline_size if content is None else content.size
+        for map_key, reference in _read_entries(self._map, map_prefix, deadline):
+            key = map_key.removeprefix(self._prefix)
+            sizes[key] = self._content(key, reference).size
         return sizes
+
+    def _content(self, key: str, reference: Any) -> Content:
+        if content := Content.from_reference(reference):
+            return content
+        raise UpgradeNeeded(
+            f"a later release wrote {key!r} to {self!r}: install that release to read it"
+        )
 
     def _map_key(self, key: str) -> str:
         return self._prefix + text("a key", key)

@@ -24,7 +24,7 @@ REFERENCES_MAP = run_values.REFERENCES_MAP
 
 Unreferenced values are deleted. Each key combines the name of a `LargeMap` with a key in that map
 (see `prefix_of`). For values that belong to runs, the name is empty. Since
-`Feature.INLINE_VALUES`, a large map's key can have a small value's bytes instead of a reference.
+`Feature.INLINE_VALUES`, a reference can contain its value (see `Content.inline`).
 """
 
 PIECE_BYTES = 8 << 20
@@ -38,6 +38,7 @@ FORMAT = 1
 
 _ALIGNMENT = 64  # buffers are aligned for the benefit of arrays
 _SLOW_DISK_BYTES_PER_S = 50e6
+_LEAST_INLINE = 1 << 64  # no piece is this large, and a value's header alone makes a larger number
 
 
 class Content(NamedTuple):
@@ -62,6 +63,16 @@ class Content(NamedTuple):
     def verify_s(self) -> float:
         """How long a citizen may need to verify its copy against the digest, in seconds."""
         return self.size / _SLOW_DISK_BYTES_PER_S
+
+    @property
+    def inline(self) -> bytes | None:
+        """The bytes of a value that is stored in its reference, or None for any other value.
+
+        They take the place of `piece_bytes`, as a little-endian number. A 0.18 client therefore
+        sees an ordinary value with one piece, which a voter can answer from the request itself.
+        """
+        is_inline = self.piece_bytes >= _LEAST_INLINE
+        return self.piece_bytes.to_bytes(self.size, "little") if is_inline else None
 
     @classmethod
     def from_reference(cls, value: Any) -> Self | None:
@@ -106,10 +117,10 @@ def _describe_key(key: str) -> str:
 
 
 def by_content(references: Iterable[tuple[str, Any]]) -> dict[Content, list[str]]:
-    """Group the keys of `REFERENCES_MAP` items by the content that they refer to."""
+    """Group the keys of `REFERENCES_MAP` items by their content, except for inline values."""
     keys: dict[Content, list[str]] = {}
     for key, reference in references:
-        if content := Content.from_reference(reference):
+        if (content := Content.from_reference(reference)) and not content.inline:
             keys.setdefault(content, []).append(key)
     return keys
 
@@ -168,6 +179,10 @@ class PackedValue(JoinedValue):
         for part in (memoryview(head), *buffers):
             parts += [part, memoryview(bytes(-part.nbytes % _ALIGNMENT))]
         super().__init__(parts, piece_bytes)
+
+    def inlined(self) -> Content:
+        """Return a `Content` that contains the value. See `Content.inline`."""
+        return self.content._replace(piece_bytes=int.from_bytes(b"".join(self._parts), "little"))
 
 
 def unpack_value(content: bytearray, loads: Callable[..., Any] = pickle.loads) -> Any:

@@ -7,11 +7,12 @@ import numpy as np
 import pytest
 
 import paxos_ray
-from paxos_ray import IdempotencyConflict, LargeMap
+from paxos_ray import IdempotencyConflict, LargeMap, UpgradeNeeded
 from paxos_ray.handles import large_map
 from paxos_ray.handles.large_map import MAX_INLINE_BYTES, referenced_values
 from paxos_ray.machines.level import Feature
 from paxos_ray.testing import LocalIsland
+from paxos_ray.wire.large_values import FORMAT, PackedValue
 
 LARGE = bytes(MAX_INLINE_BYTES)
 
@@ -63,14 +64,28 @@ def test_a_retry_matches_a_put_from_before_the_level_rose(
     assert files.sizes()["a"] == files.sizes()["b"]
 
 
-def test_a_small_value_is_in_a_backup(tmp_path: Path) -> None:
-    island = paxos_ray.embed("shop", storage=tmp_path / "first")
+def test_a_value_of_a_later_release_has_no_size(paxos_island: LocalIsland) -> None:
+    files = map_of(paxos_island)
+    files._map.put("files/a", [FORMAT + 1, "unknown"])
+    for read in (files.sizes, lambda: files.get("a")):
+        with pytest.raises(UpgradeNeeded, match="'a'"):
+            read()
+
+
+@pytest.mark.parametrize("source", ["state", "backup", "archive"])
+def test_a_small_value_is_kept_without_a_file(tmp_path: Path, source: str) -> None:
+    island = paxos_ray.embed("shop", storage=tmp_path / "state", archive=tmp_path / "archive")
     try:
         map_of(island).put("a", "small")
         island.backup(tmp_path / "backup")
     finally:
         island.shutdown()
-    island = paxos_ray.embed("shop", storage=tmp_path / "second", from_backup=tmp_path / "backup")
+    assert not list(tmp_path.rglob(f"*{PackedValue('small').content.id}*"))
+    assert paxos_ray.verify(tmp_path / "backup") and paxos_ray.verify(tmp_path / "archive")
+    if source == "state":
+        island = paxos_ray.embed("shop", storage=tmp_path / "state", archive=tmp_path / "archive")
+    else:
+        island = paxos_ray.embed("shop", storage=tmp_path / "copy", from_backup=tmp_path / source)
     try:
         assert island.large_map("files").get("a") == "small"
     finally:
