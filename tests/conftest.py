@@ -275,21 +275,6 @@ def pytest_unconfigure() -> None:
     gc.freeze()
 
 
-TESTS_OF_VALUE_FILES = (
-    *("cli/", "embedding/", "island/", "stores/", "handles/test_large_map.py"),
-    *("durable/calling/test_large_values.py", "machines/standard/test_large_map.py"),
-)
-
-
-@pytest.fixture(autouse=True, scope="module")
-def tiny_values_in_files(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Let the tests of how large values are copied, backed up and lost use tiny ones."""
-    with pytest.MonkeyPatch.context() as patch:
-        if request.node.nodeid.removeprefix("tests/").startswith(TESTS_OF_VALUE_FILES):
-            patch.setattr("paxos_ray.handles.large_map.MAX_INLINE_BYTES", 0)
-        yield
-
-
 @pytest.fixture(autouse=True)
 def no_ray_by_accident() -> Iterator[None]:
     """Fail a test in which a Ray function would implicitly start a cluster.

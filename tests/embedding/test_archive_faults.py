@@ -14,6 +14,7 @@ from paxos_ray.citizen import archiver
 from paxos_ray.storage.archives import writer
 from paxos_ray.storage.archives.values import ArchivedValues
 from tests.support.soon import SOON_S, until
+from tests.support.value_files import padded
 
 pytestmark = pytest.mark.slow
 
@@ -160,7 +161,7 @@ def test_a_slow_large_value_raises_an_alarm(embed, archive, monkeypatch):
     island = embed(archive=archive)
     sell(island)
     try:
-        island.large_map("files").put("film", b"frames")
+        island.large_map("files").put("film", padded("frames"))
         assert (
             "large value" in until(lambda: [a for a in island.status().alarms if "archive" in a])[0]
         )
@@ -216,7 +217,7 @@ def test_a_running_island_replaces_a_truncated_state(embed, archive):
 def test_no_position_is_reported_before_its_large_values_are_archived(embed, archive, monkeypatch):
     island = embed()
     for name in ("film", "song"):
-        island.large_map("files").put(name, name.encode())
+        island.large_map("files").put(name, padded(name))
     island.shutdown()
     with monkeypatch.context() as patch:
         patch.setattr(archiver, "_VALUES_PER_STEP_S", 0.0)

@@ -18,6 +18,7 @@ from paxos_ray.storage.archives.writer import ArchiveWriter
 from tests.island.ledgers import TINY, Ledgers, await_state_files
 from tests.support.extras import require
 from tests.support.soon import SOON_S, until
+from tests.support.value_files import LOGO
 
 pytestmark = pytest.mark.slow
 
@@ -107,10 +108,10 @@ def test_a_held_copy_warns_before_it_takes_a_live_archive(embed, archive, monkey
 
 
 def test_one_program_creates_resumes_and_restores(server, tmp_path):
-    server().large_map("files").put("logo", b"pixels")
+    server().large_map("files").put("logo", LOGO)
     for sold, loses_disk in enumerate([False, True, True, False, False], 1):
         island = server(create=sold == 1)
-        assert not island.status().held and island.large_map("files").get("logo") == b"pixels"
+        assert not island.status().held and island.large_map("files").get("logo") == LOGO
         assert sell_and_stop(island) == sold
         if loses_disk:
             shutil.rmtree(tmp_path / "state")
@@ -262,14 +263,14 @@ def test_an_interrupted_restore_to_a_new_archive_can_be_repeated(embed, archive,
         raise StorageError(archive, "the store is down")
 
     island = embed()
-    island.large_map("files").put("logo", b"pixels")
+    island.large_map("files").put("logo", LOGO)
     options = {"from_backup": island.backup(tmp_path / "shop.backup").url, "archive": archive}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ArchivedValues, "write", fail)
         with pytest.raises(StorageError, match="the store is down"):
             embed("second", **options)
     embed("second", **options).shutdown()
-    assert embed("third", from_backup=archive).large_map("files").get("logo") == b"pixels"
+    assert embed("third", from_backup=archive).large_map("files").get("logo") == LOGO
 
 
 def test_late_entries_of_a_cloned_server_do_not_hide_the_clone(embed, archive, tmp_path):

@@ -16,6 +16,7 @@ from paxos_ray.storage.backups.encryption import parse_recipients
 from paxos_ray.storage.locations import write_bytes
 from tests.released.framed import BACKUPS
 from tests.support.backup_files import new_key
+from tests.support.value_files import LOGO
 
 KEY, NEW_KEY = new_key(), new_key()
 
@@ -94,7 +95,7 @@ def test_auto_restore_reports_the_moment(server, archive, tmp_path, caplog):
 def test_auto_restore_needs_all_large_values(server, archive, tmp_path, pattern):
     server = partial(server, encrypt_to=KEY.public, decrypt_with=KEY.private)
     island = server()
-    island.large_map("files").put("logo", b"pixels")
+    island.large_map("files").put("logo", LOGO)
     island.shutdown()
     shutil.rmtree(tmp_path / "state")
     (path,) = archive.glob(f"values/{pattern}")
@@ -107,7 +108,7 @@ def test_auto_restore_needs_all_large_values(server, archive, tmp_path, pattern)
     with pytest.warns(ValuesMissing):
         server("copy", from_backup=archive, archive=None, auto_restore=False, accept_loss=True)
     moved.rename(path)
-    assert server(create=False).large_map("files").get("logo") == b"pixels"
+    assert server(create=False).large_map("files").get("logo") == LOGO
 
 
 def test_the_advice_for_a_lost_log_works(embed, server, archive, tmp_path):
@@ -188,7 +189,7 @@ def test_a_failed_encrypted_backup_leaves_no_values(embed, tmp_path, monkeypatch
         raise KeyboardInterrupt
 
     island = embed(encrypt_to=KEY.public)
-    island.large_map("files").put("a", b"content")
+    island.large_map("files").put("a", LOGO)
     island.backup(tmp_path / "backup")
     before = set((tmp_path / "backup.values").iterdir())
     monkeypatch.setattr("paxos_ray.island.backups.large_values.write_naming_key", interrupt)

@@ -18,6 +18,7 @@ from paxos_ray.storage.archives import writer as archive_writer
 from tests.island.ledgers import TINY, Ledgers, await_state_files
 from tests.support.backup_files import description_of
 from tests.support.soon import SOON_S, until
+from tests.support.value_files import LOGO
 
 pytestmark = pytest.mark.usefixtures("no_object_store")
 
@@ -41,7 +42,7 @@ def backup(embed, tmp_path):
     """The path of a backup with a counter at 5, and a large value."""
     island = embed(storage=tmp_path / "original")
     island.counter("sold").increment(5)
-    island.large_map("files").put("logo", b"pixels")
+    island.large_map("files").put("logo", LOGO)
     url = island.backup(tmp_path / "shop.backup").url
     island.shutdown()
     return url
@@ -114,7 +115,7 @@ def test_a_program_with_a_backup_resumes_where_it_left_off(embed, backup, tmp_pa
     moved = shutil.move(backup, tmp_path / "moved")
     embed(from_backup=moved).shutdown()
     copy = embed(from_backup=backup, hold=False)
-    assert (copy.large_map("files").get("logo"), copy.status().held) == (b"pixels", False)
+    assert (copy.large_map("files").get("logo"), copy.status().held) == (LOGO, False)
     copy.shutdown()
     with pytest.warns(TimersPending, match="is not held"):
         assert embed(from_backup=backup, hold=True).counter("sold").value() == 7
@@ -162,7 +163,7 @@ def test_an_interrupted_restore_is_no_island(embed, backup, tmp_path):
     assert subprocess.run(command, timeout=SOON_S).returncode == 9
     with pytest.raises(StorageError, match="`embed` with from_backup"):
         embed()
-    assert embed(from_backup=backup).large_map("files").get("logo") == b"pixels"
+    assert embed(from_backup=backup).large_map("files").get("logo") == LOGO
 
 
 def test_a_slow_restore_shows_its_progress(embed, backup, monkeypatch):
@@ -182,7 +183,7 @@ def test_an_archive_is_continued_and_has_each_moment(embed, tmp_path):
     for _ in range(2):
         island = embed(archive=archive)
         island.counter("sold").increment()
-        island.large_map("files").put("logo", b"pixels")
+        island.large_map("files").put("logo", LOGO)
         positions.append(island.status().citizens[0].applied)
         island.shutdown()
     (span,) = paxos_ray.archived(archive)
@@ -196,7 +197,7 @@ def test_an_archive_is_continued_and_has_each_moment(embed, tmp_path):
         copy = embed(f"copy {sold}", from_backup=archive, at=at)
         assert (copy.counter("sold").value(), copy.large_map("files").get("logo")) == (
             sold,
-            b"pixels",
+            LOGO,
         )
 
 

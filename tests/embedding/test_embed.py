@@ -8,6 +8,7 @@ import pytest
 import paxos_ray
 from paxos_ray.embedding.server import EmbeddedServer
 from tests.support.soon import SOON_S, until
+from tests.support.value_files import LOGO
 
 
 class Order:
@@ -93,10 +94,10 @@ def test_a_change_of_the_working_directory_is_harmless(embed, tmp_path, monkeypa
     island = embed(storage="state", archive="archive")
     (elsewhere := tmp_path / "elsewhere").mkdir()
     monkeypatch.chdir(elsewhere)
-    island.large_map("files").put("logo", b"pixels")
+    island.large_map("files").put("logo", LOGO)
     island.shutdown()
     assert not list(elsewhere.iterdir())
-    assert embed(archive=tmp_path / "archive").large_map("files").get("logo") == b"pixels"
+    assert embed(archive=tmp_path / "archive").large_map("files").get("logo") == LOGO
 
 
 def test_any_thread_can_embed_also_in_an_event_loop(embed):

@@ -18,6 +18,7 @@ from tests.shown import not_printed, programs
 from tests.storage.archives import writer
 from tests.support.backup_files import description_of, new_key, unpacked_members
 from tests.support.soon import await_status
+from tests.support.value_files import LOGO, padded
 
 KEY, NEW_KEY = new_key(), new_key()
 
@@ -56,7 +57,8 @@ def test_no_user_data_is_readable_without_the_key(embed, tmp_path, has_state_fil
     fill(customers, "ann")
     island.map(marker("name")).put(marker("map_key"), marker("map_value"))
     island.queue("jobs").put(marker("job"))
-    island.large_map("files").put(marker("large_key"), marker("large_value"))
+    island.large_map("files").put(marker("large_key"), padded(marker("large_value")))
+    island.large_map("files").put("small", marker("inline"))
     with pytest.raises(ValueError, match="failure"):
         island.deploy("doorman", Doorman).reject(marker("argument"))
     island.backup(bucket / "first.backup")
@@ -68,6 +70,7 @@ def test_no_user_data_is_readable_without_the_key(embed, tmp_path, has_state_fil
     island.shutdown()
 
     others = "actor_key run_value name map_key map_value job large_key large_value argument failure"
+    others += " inline"
     assert places_in(readable(bucket, KEY.private)) == {*PLACES, *others.split()}
     visible = readable(bucket)
     assert places_in(visible) == set()
@@ -138,7 +141,7 @@ def test_an_unencrypted_archive_cannot_become_encrypted(embed, tmp_path):
 
 def test_an_encrypted_backup_replaces_the_earlier_values(embed, tmp_path):
     island, target = embed(), tmp_path / "bucket" / "shop.backup"
-    island.large_map("files").put("logo", marker("value"))
+    island.large_map("files").put("logo", padded(marker("value")))
     island.backup(target)
     assert places_in(readable(target.parent)) == {"value"}
     for key in KEY, NEW_KEY:
@@ -152,7 +155,7 @@ def test_an_encrypted_backup_replaces_the_earlier_values(embed, tmp_path):
     key_file.write_text(f"# old\r\n{KEY.private}\r\n\r\n{NEW_KEY.private}\r\n")
     for _ in range(2):  # the second start does not restore, so it needs no key
         copy = embed("copy", from_backup=target, decrypt_with=key_file)
-        assert copy.large_map("files").get("logo") == marker("value")
+        assert copy.large_map("files").get("logo") == padded(marker("value"))
         copy.shutdown()
         key_file.unlink(missing_ok=True)
 
@@ -160,7 +163,7 @@ def test_an_encrypted_backup_replaces_the_earlier_values(embed, tmp_path):
 @pytest.mark.parametrize("pattern", ["*.key", "*-*"])
 def test_a_damaged_value_or_naming_key_fails_the_restore(embed, tmp_path, pattern):
     island = embed(encrypt_to=KEY.public)
-    island.large_map("files").put("logo", b"pixels")
+    island.large_map("files").put("logo", LOGO)
     backup = island.backup(tmp_path / "backup")
     (path,) = tmp_path.glob(f"backup.values/{pattern}")
     path.write_bytes(path.read_bytes()[:100])
@@ -193,7 +196,7 @@ def test_a_rotation_uploads_the_large_values_before_the_state(embed, tmp_path, m
     its values."""
     options = {"archive": tmp_path / "archive", "auto_restore": True}
     island = embed(encrypt_to=KEY.public, **options)
-    island.large_map("files").put("logo", b"pixels")
+    island.large_map("files").put("logo", LOGO)
     island.shutdown()
     write_state, value_counts = ArchiveWriter.write_state, []
 
@@ -209,7 +212,7 @@ def test_a_rotation_uploads_the_large_values_before_the_state(embed, tmp_path, m
     with pytest.raises(StorageError, match="decrypt_with"):
         embed(**options)
     island = embed(decrypt_with=NEW_KEY.private, **options)
-    assert island.large_map("files").get("logo") == b"pixels"
+    assert island.large_map("files").get("logo") == LOGO
 
 
 @pytest.mark.slow

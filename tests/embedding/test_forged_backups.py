@@ -20,6 +20,7 @@ from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.signing import credentials_of
 from tests.storage.archives import entries, state
 from tests.support.backup_files import description_of, new_key
+from tests.support.value_files import LOGO
 
 KEY = new_key()
 SECRET = "a secret that is long enough"
@@ -130,7 +131,7 @@ def test_the_signature_covers_the_failures(tmp_path):
 def test_an_encrypted_value_is_not_inflated(embed, tmp_path, pattern):
     """These files are not signed, so the public key is enough to forge them."""
     island = embed(secret=SECRET, encrypt_to=KEY.public)
-    island.large_map("files").put("logo", b"pixels")
+    island.large_map("files").put("logo", LOGO)
     url = island.backup(tmp_path / "backup").url
     (path,) = tmp_path.glob(f"backup.values/{pattern}")
     with writing_value(str(path), Encryption([KEY.public], "")) as write:

@@ -10,6 +10,7 @@ from paxos_ray import StorageError, ValuesMissing
 from paxos_ray.cli import main
 from paxos_ray.embedding import folder
 from tests.support.backup_files import description_of, new_key
+from tests.support.value_files import LOGO
 
 pytestmark = pytest.mark.slow
 
@@ -118,7 +119,7 @@ def test_an_island_remembers_its_retention_period(embed, archive):
 
 def test_a_restore_without_the_large_values_needs_accept_loss(embed, tmp_path):
     island = embed()
-    island.large_map("files").put("logo", b"pixels")
+    island.large_map("files").put("logo", LOGO)
     url = island.backup(tmp_path / "backup").url
     shutil.rmtree(f"{url}.values")
     with pytest.raises(StorageError, match=r"logo.*accept_loss"):

@@ -15,6 +15,7 @@ from tests.durable.customers import Customer, marker, places_in
 from tests.support.backup_files import new_key
 from tests.support.clocks import time_with
 from tests.support.soon import SOON_S
+from tests.support.value_files import padded
 
 pytestmark = pytest.mark.slow
 
@@ -34,9 +35,9 @@ def url(request, tmp_path):
 def island(embed, url):
     """An island whose only large value has changed since its backup."""
     island = embed()
-    island.large_map("files").put("logo", marker("old"))
+    island.large_map("files").put("logo", padded(marker("old")))
     island.backup(url)
-    island.large_map("files").put("logo", marker("new"))
+    island.large_map("files").put("logo", padded(marker("new")))
     return island
 
 
@@ -102,7 +103,7 @@ def test_overlapping_backups_take_turns(island, url, monkeypatch, encrypt_to):
     later = []
 
     def overtake():
-        island.large_map("files").put("logo", marker("newest"))
+        island.large_map("files").put("logo", padded(marker("newest")))
         later.append(pool.submit(back_up))
         later[0].add_done_callback(lambda _: is_waiting_or_done.set())
         assert is_waiting_or_done.wait(SOON_S)
@@ -164,7 +165,7 @@ def test_the_last_copy_of_a_lost_value_is_kept(embed, island, url, monkeypatch, 
     with pytest.warns(ValuesMissing):
         island.backup(url, encrypt_to=KEY.public)
     copy = embed("copy", from_backup=url, decrypt_with=KEY.private)
-    assert copy.large_map("files").get("logo") == marker("new")
+    assert copy.large_map("files").get("logo") == padded(marker("new"))
 
 
 @only_remote

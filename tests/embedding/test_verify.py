@@ -21,6 +21,7 @@ from tests.released.framed import ARCHIVES, BACKUPS, KEY_FILE, SECRET
 from tests.storage.archives import begun, entries, state
 from tests.support.backup_files import new_key
 from tests.support.soon import await_status
+from tests.support.value_files import LOGO
 
 RELEASED = BACKUPS.parent
 SOURCES = [
@@ -143,7 +144,7 @@ def test_files_that_expire_during_the_check_are_not_damage(archive, monkeypatch)
 def test_a_live_archive_at_a_url_is_intact(embed, tmp_path):
     url, key = f"memory://{tmp_path.name}", new_key()
     island = embed(archive=url, encrypt_to=key.public)
-    island.large_map("files").put("logo", b"pixels")
+    island.large_map("files").put("logo", LOGO)
     applied = island.status().citizens[0].applied
     await_status(island, lambda status: (status.archive.position or Position(0, 0)) >= applied)
     await_status(island, lambda status: status.archive.lag_s == 0)

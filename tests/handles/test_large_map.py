@@ -16,6 +16,7 @@ import paxos_ray
 from paxos_ray import Island, LargeMap, StorageError, ValueLost, testing
 from paxos_ray.wire import large_values
 from tests.support.soon import await_status, is_whole, until
+from tests.support.value_files import LOGO
 
 pytestmark = pytest.mark.slow
 
@@ -54,7 +55,7 @@ def have(island: Island, map: LargeMap, keys: int) -> bool:
 
 def test_values_outlive_all_citizens_that_got_them(island: Island) -> None:
     models = island.large_map("models")
-    values = {"v1": weights(1), "v2": {"weights": weights(2), "name": "ä"}, "v3": None}
+    values = {"v1": weights(1), "v2": {"weights": weights(2), "name": "ä"}, "v3": LOGO}
     for key, value in values.items():
         models.put(key, value, timeout_s=LIMIT_S)
     first = [citizen.id for citizen in island.status().citizens]
@@ -65,7 +66,11 @@ def test_values_outlive_all_citizens_that_got_them(island: Island) -> None:
         await_status(island, is_whole)
     assert not set(first) & {citizen.id for citizen in island.status().citizens}
     np.testing.assert_equal(models.get("v2", timeout_s=LIMIT_S), values["v2"])
-    assert models.sizes() == {"v1": 20_000_192, "v2": pytest.approx(20_000_300, abs=200), "v3": 128}
+    assert models.sizes() == {
+        "v1": 20_000_192,
+        "v2": pytest.approx(20_000_300, abs=200),
+        "v3": 1_152,
+    }
 
 
 def test_an_island_that_shrinks_keeps_its_values(island: Island) -> None:
@@ -84,12 +89,12 @@ def test_a_lost_value_is_an_error_that_says_so(
 ) -> None:
     monkeypatch.setattr("paxos_ray.handles.large_map.PATIENCE_S", 0.5)
     models = island.large_map("models")
-    models.put("v1", "text", timeout_s=LIMIT_S)
+    models.put("v1", LOGO, timeout_s=LIMIT_S)
     mention = models._map.get(models._prefix + "v1")
     models._map.put(models._prefix + "lost", [mention[0], "0" * 40, *mention[2:]])
     with pytest.raises(ValueLost, match="'lost'"):
         models.get("lost", timeout_s=LIMIT_S)
-    assert models.get("v1") == "text"
+    assert models.get("v1") == LOGO
     until(lambda: any("lost" in line for line in island.status().underway))
     island.scale(5, timeout_s=LIMIT_S)
     island.scale(3, timeout_s=LIMIT_S)
@@ -101,11 +106,11 @@ def test_a_value_is_not_called_lost_while_the_voters_cannot_be_asked(
     monkeypatch.setattr("paxos_ray.handles.large_map.PATIENCE_S", 0.0)
     with testing.island() as island:
         models = island.large_map("models")
-        models.put("v1", "text")
+        models.put("v1", LOGO)
         stores = models._client.link.value_stores
         answers = chain([((), ())] * 3, repeat(stores.voters(LIMIT_S)))
         monkeypatch.setattr(stores, "voters", lambda _: next(answers))
-        assert models.get("v1") == "text"
+        assert models.get("v1") == LOGO
 
 
 def test_a_stored_island_has_its_values_after_it_was_down(cluster: str, tmp_path: Path) -> None:

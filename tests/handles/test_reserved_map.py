@@ -4,6 +4,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import testing
+from tests.support.value_files import LOGO
 
 
 @pytest.fixture
@@ -14,23 +15,23 @@ def island():
 
 def test_retiring_every_listed_object_keeps_large_values(island):
     models = island.large_map("models")
-    models.put("v7", "weights")
+    models.put("v7", LOGO)
     island.counter("sold").increment()
     for name in island.objects():
         island.retire(name)
-    assert (models.get("v7"), island.objects()) == ("weights", {})
+    assert (models.get("v7"), island.objects()) == (LOGO, {})
     island.retire("models")
     assert models.get("v7") is None
 
 
 def test_the_map_cannot_be_retired_or_changed(island):
     models = island.large_map("models")
-    models.put("v7", "weights")
+    models.put("v7", LOGO)
     with pytest.raises(paxos_ray.InvalidArgument, match="reserved"):
         island.retire("large values")
     with pytest.raises(paxos_ray.InvalidArgument, match="reserved"):
         island.map("large values").delete_prefix("")
-    assert models.get("v7") == "weights"
+    assert models.get("v7") == LOGO
 
 
 def test_another_kind_of_object_with_its_name_can_be_retired(island):

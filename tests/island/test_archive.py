@@ -24,6 +24,7 @@ from tests.island.stored_files import await_archive
 from tests.machines.users import Inventory
 from tests.support.soon import SOON_S, await_status, until
 from tests.support.suspend import suspend
+from tests.support.value_files import padded
 
 pytestmark = [
     pytest.mark.slow,
@@ -269,8 +270,8 @@ def test_a_large_value_that_the_archiving_citizen_never_got(
     others = tuple(set(government.parliament) - {archiving_citizen(government)})
     monkeypatch.setattr(value_stores, "voters", lambda _: (government.parliament, others))
     models = island.large_map("models")
-    models.put("a", b"first")
-    models.put("a", b"second")
+    models.put("a", padded("first"))
+    models.put("a", padded("second"))
     await_archive(island)
     assert len(list((tmp_path / "values").glob("[!.]*"))) == 2
 
@@ -278,17 +279,17 @@ def test_a_large_value_that_the_archiving_citizen_never_got(
 def test_an_archive_has_the_large_values_of_each_moment(name: str, tmp_path: Path) -> None:
     url = tmp_path / "archive"
     island = launch(name, 1, storage=tmp_path)
-    island.large_map("models").put("before", b"in the first state")
+    island.large_map("models").put("before", padded("in the first state"))
     island.shutdown()
     island = launch(name, 2, storage=tmp_path, archive=url)
     await_archive(island)
     models = island.large_map("models")
-    models.put("a", b"first")
+    models.put("a", padded("first"))
     then = max(citizen.applied for citizen in island.status().citizens)
-    models.put("a", b"second")
+    models.put("a", padded("second"))
     island.shutdown()
-    for at, value in ((then, b"first"), (None, b"second")):
+    for at, value in ((then, padded("first")), (None, padded("second"))):
         island = restore(name, url, 1, at=at)
         assert island.large_map("models").get("a") == value
-        assert island.large_map("models").get("before") == b"in the first state"
+        assert island.large_map("models").get("before") == padded("in the first state")
         island.shutdown()

@@ -4,6 +4,7 @@ import pytest
 
 from paxos_ray import StorageError, embed, restore
 from paxos_ray.island.backups import restoring
+from tests.support.value_files import LOGO
 
 pytestmark = [
     pytest.mark.slow,
@@ -15,7 +16,7 @@ pytestmark = [
 
 def test_a_restore_into_a_new_archive_can_be_repeated(name, tmp_path, monkeypatch):
     original = embed(name, storage=tmp_path / "original")
-    original.large_map("files").put("logo", b"pixels")
+    original.large_map("files").put("logo", LOGO)
     backup = original.backup(tmp_path / "backup").url
     original.shutdown()
     archive = tmp_path / "archive"
@@ -36,4 +37,4 @@ def test_a_restore_into_a_new_archive_can_be_repeated(name, tmp_path, monkeypatc
     copy = embed(name, storage=tmp_path / "copy", from_backup=archive)
     logo = copy.large_map("files").get("logo")
     copy.shutdown()
-    assert logo == b"pixels"
+    assert logo == LOGO

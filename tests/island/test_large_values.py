@@ -15,6 +15,7 @@ from paxos_ray.island.backups import writing as backup
 from paxos_ray.wire.large_values import PackedValue
 from tests.support.damage import flip
 from tests.support.soon import SOON_S, await_status, until
+from tests.support.value_files import LOGO, padded
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk")]
 
@@ -33,7 +34,7 @@ def test_a_backup_has_the_values_of_keys_that_are_being_overwritten(
         original = getattr(module, step)
 
         def overwrite(*arguments: Any, **options: Any) -> Any:
-            models.put("v1", step)
+            models.put("v1", padded(step))
             written = island._client.seen  # the donor is a follower, which applies it later
             await_status(
                 island, lambda s: all(c.alive and c.applied >= written for c in s.citizens)
@@ -42,7 +43,7 @@ def test_a_backup_has_the_values_of_keys_that_are_being_overwritten(
 
         monkeypatch.setattr(module, step, overwrite)
 
-    models.put("v1", "first")
+    models.put("v1", padded("first"))
     overwrite_before("find_donor", donors)
     overwrite_before("_write_files")
     overwrite_before("save")
@@ -50,7 +51,7 @@ def test_a_backup_has_the_values_of_keys_that_are_being_overwritten(
     assert made.lost_values == ()
     island.shutdown()
     restored = paxos_ray.restore(name, made.url)
-    assert restored.large_map("models").get("v1") == "_write_files"
+    assert restored.large_map("models").get("v1") == padded("_write_files")
 
 
 @pytest.mark.may_log("large (value is|values are) lost")
@@ -61,7 +62,7 @@ def test_lost_values_are_named_and_block_nothing(
     models, file = island.large_map("new/models"), tmp_path / "first"
     keys = [f"v{number:03}" for number in range(101)]  # more than a citizen reports at once
     with ThreadPoolExecutor(20) as threads:
-        list(threads.map(models.put, keys, keys))
+        list(threads.map(models.put, keys, map(padded, keys)))
     island.backup(file)
     island.shutdown()
     shutil.rmtree(tmp_path / "first.values")
@@ -73,13 +74,13 @@ def test_lost_values_are_named_and_block_nothing(
     assert [each.message.keys for each in warned] == [lost]
 
     models = island.large_map("new/models")
-    models.put("whole", 1)
+    models.put("whole", LOGO)
     with pytest.raises(ValueLost, match=r"'new/models'.*'v007'"):
         models.get("v007")
     island.scale(3, timeout_s=SOON_S)
     island.renew(timeout_s=SOON_S)
     await_status(island, lambda status: "'v000' of large map 'new/models'" in str(status.underway))
-    assert models.get("whole") == 1
+    assert models.get("whole") == LOGO
     with pytest.warns(ValuesMissing, match="'v000' of large map 'new/models'"):
         assert island.backup(tmp_path / "second").lost_values == lost
     assert len(list((tmp_path / "second.values").iterdir())) == 1
@@ -114,10 +115,10 @@ def test_damaged_copies_are_found_and_repaired(name: str, tmp_path: Path) -> Non
 def test_a_value_that_the_disk_cannot_hold_is_rejected(disk: Path, name: str) -> None:
     island = paxos_ray.launch(name, storage=disk, storage_sync=False)
     models, pids = island.large_map("models"), {each.pid for each in island.status().citizens}
-    models.put("v1", "small")
+    models.put("v1", LOGO)
     for size in (120 << 20, 60 << 20):  # room for no copy, and for one
         with pytest.raises(StorageError, match=r"the disk is full.*'v1'"):
             models.put("v1", bytes(size), timeout_s=SOON_S)
-        assert models.get("v1") == "small"
+        assert models.get("v1") == LOGO
         island.counter("sold").increment(timeout_s=SOON_S)
     assert {each.pid for each in island.status().citizens} == pids

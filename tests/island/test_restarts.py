@@ -46,6 +46,7 @@ from tests.machines.users import Inventory
 from tests.support.crash import crash
 from tests.support.soon import SOON_S, await_status, is_whole, until
 from tests.support.suspend import suspend
+from tests.support.value_files import LOGO, padded
 
 pytestmark = [
     pytest.mark.slow,
@@ -154,13 +155,13 @@ def test_a_file_without_its_journal_is_not_taken_for_whole(name: str, tmp_path: 
 
 def test_the_files_of_lost_citizens_are_deleted(name: str, tmp_path: Path) -> None:
     island = launch(name, storage=tmp_path)
-    island.large_map("models").put("a", b"weights")
+    island.large_map("models").put("a", LOGO)
     lost = island.government().minority[0]
     ray.kill(ray.get_actor(CITIZEN + lost, namespace=namespace(name)))
     await_status(island, lambda seen: is_whole(seen) and lost not in seen.government.citizens)
     until(lambda: not list((tmp_path / name).glob(f"{lost}*")))
     assert len(files(tmp_path, name)) == 3
-    assert island.large_map("models").get("a") == b"weights"
+    assert island.large_map("models").get("a") == LOGO
 
 
 def test_citizens_without_a_coordinator_are_pointed_out(name: str, tmp_path: Path, monkeypatch):
@@ -271,8 +272,8 @@ paxos_ray.restore(name, backup, 1, storage=storage)
 def test_an_unfinished_restore_is_not_launched(cluster, name, tmp_path: Path, moment) -> None:
     island = launch(name, 1)
     island.counter("visits").increment(5)
-    for number in range(3):
-        island.large_map("models").put(str(number), number)
+    for key in "012":
+        island.large_map("models").put(key, padded(key))
     backup, storage = island.backup(tmp_path / "backup").url, tmp_path / "files"
     island.shutdown()
     command = [sys.executable, "-c", KILLED_RESTORE, cluster, name, backup, str(storage), *moment]
@@ -283,19 +284,19 @@ def test_an_unfinished_restore_is_not_launched(cluster, name, tmp_path: Path, mo
     restore(name, backup, 1, storage=storage).shutdown()
     island = launch(name, 1, storage=storage)
     assert island.counter("visits").value() == 5
-    assert [island.large_map("models").get(str(number)) for number in range(3)] == [0, 1, 2]
+    assert all(island.large_map("models").get(key) == padded(key) for key in "012")
 
 
 def test_a_recovery_keeps_the_large_values_of_the_survivors(name: str) -> None:
     island = launch(name)
-    island.large_map("models").put("a", b"weights")
+    island.large_map("models").put("a", LOGO)
     for member in members.find(name, island.credentials):  # the minority gets key and value later
         until(lambda m=member: m.citizen.lacking_values.remote(1).get(SOON_S)[:2] == (1, []))
     for id in island.government().majority:
         ray.kill(ray.get_actor(CITIZEN + id, namespace=namespace(name)))
     until(lambda: len(prospect(name).missing) == 2)
     recover(name, accept_loss=True)
-    assert attach(name).large_map("models").get("a") == b"weights"
+    assert attach(name).large_map("models").get("a") == LOGO
 
 
 def test_the_coordinator_of_a_failed_launch_has_relayed_nothing(name, tmp_path, monkeypatch):

@@ -19,6 +19,7 @@ from paxos_ray.remote_clients.routing_client import folder_client
 from paxos_ray.remote_clients.stored_folder import StoredFolder
 from tests.remote_clients.orders import Item
 from tests.support.soon import SOON_S, until
+from tests.support.value_files import LOGO
 
 pytestmark = pytest.mark.slow
 
@@ -89,7 +90,7 @@ def test_timeouts_say_that_no_worker_is_running(shop, monkeypatch, caplog):
         lambda: asyncio.run(orders.runs_async(timeout_s=0.1)),
         lambda: island.counter("sold").increment(timeout_s=0.1),
         lambda: island.lock("till").acquire(timeout_s=0.1),
-        lambda: island.large_map("files").put("a", b"", timeout_s=0.1),
+        lambda: island.large_map("files").put("a", LOGO, timeout_s=0.1),
         lambda: island.map("prices").watch(after=paxos_ray.Position(1, 1)).next(0.1),
         lambda: island.status(timeout_s=0.1),
     ]

@@ -12,6 +12,7 @@ import paxos_ray
 from paxos_ray import StorageError
 from paxos_ray.storage.locations import reading, writing
 from tests.support.soon import until
+from tests.support.value_files import padded
 
 pytestmark = pytest.mark.slow
 
@@ -55,9 +56,9 @@ def test_a_backup_is_restored_with_its_large_values(store, island, restore, targ
 
 def test_overlapping_backups_leave_only_the_current_values(store, island):
     url = f"{store.url}/shop.backup"
-    island.large_map("models").put("a", b"old")
+    island.large_map("models").put("a", padded("old"))
     island.backup(url)
-    island.large_map("models").put("a", b"new")
+    island.large_map("models").put("a", padded("new"))
     with ThreadPoolExecutor() as pool:
         list(pool.map(island.backup, [url] * 3))
     assert paxos_ray.verify(url) and len(os.listdir(store.root / "shop.backup.values")) == 1

@@ -8,6 +8,7 @@ import pytest
 
 from paxos_ray import NameTaken, attach, launch
 from tests.support.backup_files import description_of, new_key
+from tests.support.value_files import LOGO
 
 pytestmark = pytest.mark.slow
 
@@ -75,7 +76,7 @@ def test_an_encrypted_archive_and_backup(
     with pytest.raises(NameTaken, match="encrypts to other keys"):
         launch(name, get_if_exists=True, encrypt_to=other_key.public)
     island = attach(name)
-    island.large_map("files").put("logo", b"pixels")
+    island.large_map("files").put("logo", LOGO)
     for options, recipient in ((), key), (("--encrypt-to", other_key.public), other_key):
         assert program("backup", name, tmp_path / "backup", *options, *where).code == 0
         assert description_of(tmp_path / "backup")["recipients"] == [recipient.public]
@@ -88,4 +89,4 @@ def test_an_encrypted_archive_and_backup(
     assert ran.code == 4 and "--decrypt-with" in ran.err
     ran = program("restore", name, archive, "--decrypt-with", key_file, *where)
     assert ran.code == 0, ran.err
-    assert attach(name).large_map("files").get("logo") == b"pixels"
+    assert attach(name).large_map("files").get("logo") == LOGO

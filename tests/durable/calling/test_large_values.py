@@ -15,6 +15,7 @@ from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.durable.shops import TWO_DAYS
 from tests.durable.snapshots import restore
 from tests.support.soon import SOON_S, until
+from tests.support.value_files import LOGO
 
 pytestmark = ignores_unheard_errors
 
@@ -137,7 +138,7 @@ def test_a_history_reads_no_large_value(island, start, moves):
 
 @pytest.mark.parametrize("end", ["delete", "expire", "retire"])
 def test_values_go_with_their_run(island, start, keys, end):
-    island.large_map("models").put("kept", 1)
+    island.large_map("models").put("kept", LOGO)
     with island.kill_at("urandom"):  # the lost attempt has stored another value
         run = start("import os; return await step.options(by_reference=True)(os.urandom, 9)")
         stored = run.result(SOON_S)
