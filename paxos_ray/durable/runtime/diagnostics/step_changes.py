@@ -5,6 +5,8 @@ whose step changed its actor fails. The step's outcome is never recorded, not ev
 a retry runs the step again with the same idempotency keys, as it would after a crash.
 """
 
+import gc
+import math
 import threading
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator
@@ -12,7 +14,7 @@ from contextlib import suppress
 from dataclasses import is_dataclass
 from enum import Enum, auto
 from functools import cached_property, partial
-from itertools import islice
+from itertools import chain, islice
 from operator import is_
 from types import (
     BuiltinMethodType,
@@ -40,6 +42,7 @@ from paxos_ray.durable.workflows.replay.step_identity import digest_of
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.errors import format_error
 from paxos_ray.machines.user_code.database_rows import is_model
+from paxos_ray.machines.user_code.digests.columns import MIN_ITEMS, by_type, rows_of
 from paxos_ray.machines.user_code.user_modules import is_user_module
 from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED
 from paxos_ray.wire.errors import NotDeterministic
@@ -51,6 +54,7 @@ _MAX_CALL_SIZE: Final = 200
 
 _ARRAY_PACKAGES: Final = "array", "numpy", "pandas"
 _BY_VALUE: Final = ATOMS | EXTENDED
+_CONTAINERS: Final = list, tuple, dict, set, frozenset, deque, bytearray, CellType
 
 
 class Role(Enum):
@@ -72,34 +76,41 @@ class Place(NamedTuple):
 _OTHER: Final = Place(Role.OTHER)
 
 
+class _Column(NamedTuple):
+    """Objects of one type, which are read together so that the work per object is done in C."""
+
+    kind: type
+    objects: list[Any]
+
+
 class Snapshot:
     """Finds the mutable objects that a value refers to, and detects changes to them.
 
     A snapshot looks into built-in containers, arrays, functions and instances of the user's
     classes. Other objects, such as a library's clients, are opaque.
 
-    The contents of mutable objects. Other threads may change them while they are read.
+    Other threads may change the objects while they are read.
 
     Args:
         actor_class: The class of the run's actor. Its package counts as the user's code.
+        max_size: A snapshot with a greater `size` finds all objects, but may miss `changes`.
     """
 
-    def __init__(self, actor_class: type) -> None:
+    def __init__(self, actor_class: type, max_size: float = math.inf) -> None:
         self._actor_class = actor_class
+        self._max_size = max_size
         self._unstored: dict[type, set[str] | None] = {}
         self._visited: dict[int, Any] = {}
         self._contents: dict[int, list[Any]] = {}
+        self._columns: list[tuple[_Column, Place, list[int], list[Any]]] = []
+        self.size = 0
+        """The number of references that the objects contain."""
         self.places: dict[int, Place] = {}
         """The place of each mutable object, by ID."""
         self.actors: list[Any] = []
         """The instances of the actor's class that calls refer to. `add_actor` looks into one."""
         self.has_array = False
         """Whether a call refers to an array. It may be a view of the actor's, and is not read."""
-
-    @property
-    def size(self) -> int:
-        """The number of references that the objects contain."""
-        return sum(map(len, self._contents.values()))
 
     def add_call(self, call: Any, step_name: str) -> None:
         """Add everything that a step's function and arguments refer to."""
@@ -127,6 +138,10 @@ class Snapshot:
             if place.name == "self":
                 place = place._replace(name=f"self.{_changed_name(before, after)}")
             yield key, place
+        for column, place, *content in self._columns:
+            with suppress(Exception):  # a record's `__getattr__` can raise anything
+                changed = _changed_rows(*content, *self._read_column(column))
+                yield from ((id(column.objects[row]), place) for row in changed)
 
     def _add(self, root: Any, place: Place) -> None:
         pending = [(root, place)]
@@ -140,6 +155,12 @@ class Snapshot:
             parts: Any = ()
             if kind is list or kind is dict:
                 parts = self._remember(value, place)
+            elif kind is _Column:
+                kind = value.kind
+                try:
+                    parts = self._add_column(value, place if is_state or _is_data(kind) else _OTHER)
+                except Exception:  # noqa: BLE001 - one odd record must not hide the others
+                    pending += ((each, place) for each in value.objects)
             elif issubclass(kind, tuple | frozenset):
                 parts = value
             elif kind in (MethodType, BuiltinMethodType, MethodWrapperType):
@@ -158,13 +179,68 @@ class Snapshot:
                 parts = self._remember(value, place if is_state or _is_data(kind) else _OTHER)
             if not _BY_VALUE.issuperset(map(type, parts)):
                 inner = place if is_state or _is_data(kind) else _OTHER
+                parts = parts if len(parts) < MIN_ITEMS else self._in_columns(parts)
                 pending += ((part, inner) for part in parts)
+
+    def _in_columns(self, values: Any) -> Iterator[Any]:
+        """Yield a column for each type that allows one, and the other values individually."""
+        kinds = set(map(type, values))
+        groups = {kinds.pop(): values} if len(kinds) == 1 else by_type(values)
+        for kind, objects in groups.items():
+            if kind in (list, tuple, dict, set) or self._is_record(kind):
+                yield _Column(kind, list(objects))
+            elif kind not in _BY_VALUE:
+                yield from objects
+
+    def _is_record(self, kind: type) -> bool:
+        """Return whether `_add` and `_read` look only at the attributes of a class's instances."""
+        special = *_CONTAINERS, DurableCollection, self._actor_class
+        with suppress(Exception):  # user code can raise anything
+            is_special = kind in _BY_VALUE or issubclass(kind, special) or _is_array(kind)
+            return not (
+                is_special or self._unstored_names(kind) is None or self._has_own_state(kind)
+            )
+        return False
+
+    def _add_column(self, column: _Column, place: Place) -> list[Any]:
+        """Remember the objects that are new, and return what they contain."""
+        kind, objects = column
+        new = dict(zip(map(id, objects), objects, strict=True))
+        for key in new.keys() & self._visited.keys():
+            del new[key]
+        objects[:] = new.values()
+        if kind is tuple or (kind is dict and self.size > self._max_size):
+            parts = gc.get_referents(*objects)  # it may omit keys that are strings
+        else:
+            sizes, parts = self._read_column(column)
+            self._columns.append((column, place, sizes, parts))
+            self.size += len(parts)
+        self._visited |= new
+        if kind is not tuple:
+            self.places |= dict.fromkeys(new, place)
+        return parts
+
+    def _read_column(self, column: _Column) -> tuple[list[int], list[Any]]:
+        """Return each object's length, and the items of all objects, with any keys first."""
+        kind, rows = column
+        if kind is set:
+            rows = list(map(partial(sorted, key=id), rows))
+        elif kind is not list and kind is not dict:
+            states: list[Any] = list(map(object.__getstate__, rows))
+            if self._unstored_names(kind) or set(map(type, states)) != {dict}:
+                states = [self._stored(kind, state) for state in states]
+            rows = states
+        values = () if kind is list or kind is set else map(dict.values, rows)
+        # No other thread runs during one call, so the lengths match the items.
+        items = list(chain(map(len, rows), chain.from_iterable(chain(rows, values))))
+        return items[: len(rows)], items[len(rows) :]
 
     def _remember(self, value: Any, place: Place) -> list[Any]:
         if (content := self._read(value)) is None:
             return []
         self._contents[id(value)] = content
         self.places[id(value)] = place
+        self.size += len(content)
         return content
 
     def _read(self, value: Any) -> list[Any] | None:
@@ -193,17 +269,24 @@ class Snapshot:
     def _attributes(self, value: Any) -> dict[str, Any]:
         """Return the attributes that are stored with an object, excluding caches."""
         kind = type(value)
-        state: Any = object.__getstate__(value)
-        in_dict, in_slots = state if type(state) is tuple else (state, None)
-        attributes = dict(in_dict or {}) | (in_slots or {})
-        if type(kind.__getstate__) is FunctionType and self._is_users(kind.__getstate__):
+        attributes = self._stored(kind, object.__getstate__(value))
+        if self._has_own_state(kind):
             kept = value.__getstate__()
             kept = kept if isinstance(kept, dict) else {}
             # A class often stores None in place of a connection.
             attributes = {n: v for n, v in attributes.items() if v is not None and kept.get(n) is v}
+        return attributes
+
+    def _stored(self, kind: type, state: Any) -> dict[str, Any]:
+        """Return the attributes in a result of `object.__getstate__`, excluding caches."""
+        in_dict, in_slots = state if type(state) is tuple else (state, None)
+        attributes = dict(in_dict or {}) | (in_slots or {})
         for name in self._unstored_names(kind) or ():
             attributes.pop(name, None)
         return attributes
+
+    def _has_own_state(self, kind: type) -> bool:
+        return type(kind.__getstate__) is FunctionType and self._is_users(kind.__getstate__)
 
     def _unstored_names(self, kind: type) -> set[str] | None:
         """Return the attributes that instances create on demand, or None if they are opaque."""
@@ -241,8 +324,7 @@ def _is_array(kind: type) -> bool:
 
 
 def _is_data(kind: type) -> bool:
-    containers = list, tuple, dict, set, frozenset, deque, bytearray, CellType
-    return issubclass(kind, containers) or is_dataclass(kind)
+    return issubclass(kind, _CONTAINERS) or is_dataclass(kind)
 
 
 def _flattened(mapping: dict[Any, Any]) -> list[Any]:
@@ -257,6 +339,19 @@ def _is_same(before: list[Any], after: list[Any]) -> bool:
 
 def _is_same_value(one: Any, other: Any) -> bool:
     return one is other or (type(one) is type(other) and type(one) in _BY_VALUE and one == other)
+
+
+def _changed_rows(
+    sizes: list[int], items: list[Any], new_sizes: list[int], new_items: list[Any]
+) -> list[int]:
+    """Return the indexes of the objects that differ between two results of `_read_column`."""
+    if sizes == new_sizes and _is_same(items, new_items):
+        return []
+    # The objects' values follow their keys. Lists and sets have none, and get empty rows.
+    before = map(list, rows_of(items, sizes * 2))
+    after = map(list, rows_of(new_items, new_sizes * 2))
+    rows = enumerate(map(_is_same, before, after))
+    return sorted({row % len(sizes) for row, is_same in rows if not is_same})
 
 
 def _changed_name(*contents: list[Any]) -> str:
@@ -310,17 +405,17 @@ class StepWatch:
                     self._forget(attempt)
             calls = list(map(self._read_call, self._by_call))
             state = None
+            max_size = math.inf if Role.ARGUMENT in self._forbidden else _MAX_CALL_SIZE
             for attempt in new:
-                call = self._read_call(attempt)
-                is_cheap = call.size <= _MAX_CALL_SIZE or Role.ARGUMENT in self._forbidden
+                call = self._read_call(attempt, max_size)
                 may_reach = bool(call.actors) or call.has_array
-                if is_cheap and len(calls) < _MAX_CALLS:
+                if call.size <= max_size and len(calls) < _MAX_CALLS:
                     calls.append(call)
                     self._by_call[attempt] = None
                     attempt.watch = self
                 elif not may_reach:
                     state = state or self._read_actor()
-                    may_reach = not state.places.keys().isdisjoint(call.places)
+                    may_reach = not state.places.keys().isdisjoint(call.places.keys())
                 if may_reach:
                     self._by_state[attempt] = None
                     attempt.watch = self
@@ -355,8 +450,8 @@ class StepWatch:
         self._by_state.pop(attempt, None)
         attempt.watch = None
 
-    def _read_call(self, attempt: Attempt) -> Snapshot:
-        snapshot = Snapshot(type(self._actor))
+    def _read_call(self, attempt: Attempt, max_size: float = math.inf) -> Snapshot:
+        snapshot = Snapshot(type(self._actor), max_size)
         snapshot.add_call(attempt.step.call, attempt.method)
         return snapshot
 

@@ -80,10 +80,7 @@ class ColumnEncoder:
             if list in kinds or tuple in kinds:
                 return self._nested(values, self._split_sequences)
             return self._others(values)
-        by_kind: dict[type, Column] = defaultdict(list)
-        for value in values:
-            by_kind[type(value)].append(value)
-        encodings = {kind: iter(self.column(column)) for kind, column in by_kind.items()}
+        encodings = {kind: iter(self.column(column)) for kind, column in by_type(values).items()}
         return map(next, map(encodings.__getitem__, map(type, values)))
 
     def _nested(self, values: Column, encode: Callable[[Column], Encodings]) -> Encodings:
@@ -108,7 +105,7 @@ class ColumnEncoder:
         return encodings
 
     def _split_sequences(self, sequences: Column) -> Encodings:
-        rows = _rows(self.column(list(chain.from_iterable(sequences))), map(len, sequences))
+        rows = rows_of(self.column(list(chain.from_iterable(sequences))), map(len, sequences))
         return self._sequences(type(sequences[0]), map(b"".join, rows))
 
     def _split_dicts(self, dicts: Column) -> Encodings:
@@ -125,9 +122,17 @@ class ColumnEncoder:
         orders = [sorted(each, key=labels.__getitem__) for each in dicts]
         values = [each[key] for each, order in zip(dicts, orders, strict=True) for key in order]
         encoded_keys = map(labels.__getitem__, chain.from_iterable(orders))
-        return self._dicts(_rows(self._pairs(encoded_keys, self.column(values)), sizes), sizes)
+        return self._dicts(rows_of(self._pairs(encoded_keys, self.column(values)), sizes), sizes)
 
 
-def _rows(items: Encodings, sizes: Iterable[int]) -> Iterator[Encodings]:
+def by_type(values: Iterable[Any]) -> dict[type, Column]:
+    """Split values into a column for each type."""
+    columns: dict[type, Column] = defaultdict(list)
+    for value in values:
+        columns[type(value)].append(value)
+    return columns
+
+
+def rows_of[T](items: Iterable[T], sizes: Iterable[int]) -> Iterator[Iterable[T]]:
     """Split items into rows of these sizes. Each row must be read before the next."""
     return map(islice, repeat(iter(items)), sizes)

@@ -2,12 +2,16 @@
 
 import asyncio
 import threading
+from dataclasses import dataclass
 from functools import cached_property, partial
+from operator import delitem, setitem
 
 import pytest
 
 import paxos_ray
 from paxos_ray import NotDeterministic, context, step, testing
+from paxos_ray.durable.runtime.diagnostics import step_changes
+from paxos_ray.durable.runtime.diagnostics.step_changes import Snapshot
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S, until
@@ -62,6 +66,10 @@ CHANGES = {
     "attempts": lambda self: step.options(attempts=3, pause_s=0)(self._decline),
     "many": lambda self: asyncio.gather(*(step(append, self.paid, n) for n in range(40))),
     "large": lambda self: step(lambda it: it[-1].append(1), [*range(1000), self.paid]),
+    "in rows": lambda self: step(
+        lambda rows: rows.pop()["paid"].append(1), [{"paid": it} for it in [[]] * 300 + [self.paid]]
+    ),
+    "one of many rows": lambda self: step(lambda rows: rows[7].update(n=1), self.table.copy()),
     "detached": lambda self: step.options(detached=True)(self._charge, 250),
 }
 
@@ -71,6 +79,7 @@ class Order:
         self.paid = []
         self.ledger = Ledger()
         self.client = Client()
+        self.table = [{"n": 0} for _ in range(300)]
 
     @paxos_ray.transient
     def scratch(self):
@@ -228,3 +237,87 @@ def test_an_array_of_the_actor_is_checked(island):
     model = island.actors("models", Model)[1]
     model.train(True, timeout_s=SOON_S)
     assert_fails(model.train.start(False))
+
+
+@dataclass
+class Line:
+    cents: object
+
+    @cached_property
+    def text(self):
+        return str(self.cents)
+
+
+class Odd:
+    __slots__ = ("unset",)
+
+    def __getattr__(self, name):
+        raise RuntimeError(name)
+
+
+ROW_CHANGES = {
+    "value": (lambda: {"a": 1, "b": 2}, lambda row: setitem(row, "b", 3), True),
+    "type": (lambda: {"a": 1}, lambda row: setitem(row, "a", True), True),
+    "key": (lambda: {"a": 1}, lambda row: setitem(row, "b", row.pop("a")), True),
+    "order": (lambda: {"a": 1, "b": 1}, lambda row: setitem(row, "a", row.pop("a")), True),
+    "removal": (lambda: {"a": 1}, lambda row: delitem(row, "a"), True),
+    "object as key": (lambda: {Ledger(): 1}, lambda row: next(iter(row)).add(1), True),
+    "empty list": (list, lambda row: row.append(1), True),
+    "list in tuple": (lambda: (1, [2]), lambda row: row[1].clear(), True),
+    "equal list": (lambda: [[1]], lambda row: setitem(row, 0, [1]), True),
+    "set": (lambda: {1, 2}, lambda row: row.add(3), True),
+    "field": (lambda: Line(1), lambda row: setattr(row, "cents", 2), True),
+    "list in field": (lambda: Line([]), lambda row: row.cents.append(1), True),
+    "slot": (Ledger, lambda row: row.add(1), True),
+    "equal number": (lambda: {"a": 0.5}, lambda row: setitem(row, "a", row["a"] * 1), False),
+    "restored": (lambda: {"a": 1}, lambda row: (setitem(row, 1, 1), delitem(row, 1)), False),
+    "cache": (lambda: Line(1), lambda row: row.text, False),
+    "connection": (Client, lambda row: row.post(1), False),
+}
+
+
+def snapshot_of(rows, *options):
+    snapshot = Snapshot(Order, *options)
+    snapshot.add_call(partial(len, rows), "len")
+    return snapshot
+
+
+@pytest.mark.parametrize("is_mixed", [False, True])
+@pytest.mark.parametrize("how", ROW_CHANGES)
+def test_many_objects_are_watched_like_a_few(how, is_mixed, monkeypatch):
+    make, change, is_change = ROW_CHANGES[how]
+    rows = [make() for _ in range(20)]
+    if is_mixed:
+        rows += rows, rows[7], 1, *(each() for each, _, _ in ROW_CHANGES.values())
+    by_columns, limited = snapshot_of(rows), snapshot_of(rows, 0)
+    monkeypatch.setattr(step_changes, "MIN_ITEMS", 1000)
+    walked = snapshot_of(rows)
+    assert by_columns.places == limited.places == walked.places
+    assert by_columns.size == walked.size
+    assert not list(by_columns.changes())
+    change(rows[7])
+    assert list(by_columns.changes()) == list(walked.changes())
+    assert len(list(walked.changes())) == is_change
+
+
+def test_an_item_that_moves_to_the_next_list_is_a_change():
+    rows = [[1] for _ in range(20)]
+    snapshot = snapshot_of(rows)
+    rows[8].append(rows[7].pop())
+    assert [key for key, _ in snapshot.changes()] == [id(rows[7]), id(rows[8])]
+
+
+def test_an_unreadable_record_does_not_hide_the_others():
+    rows = [Odd() for _ in range(20)]
+    rows[7].unset = 0
+    snapshot = snapshot_of(rows)
+    rows[7].unset = 1
+    assert [key for key, _ in snapshot.changes()] == [id(rows[7])]
+
+
+@pytest.mark.parametrize("make", [dict, Line])
+def test_many_objects_are_not_read_one_by_one(make, monkeypatch):
+    read, values = Snapshot._read, []
+    monkeypatch.setattr(Snapshot, "_read", lambda *a: values.append(a) or read(*a))
+    assert not list(snapshot_of([make(cents=[n]) for n in range(1000)]).changes())
+    assert len(values) < 10
