@@ -28,6 +28,7 @@ from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.values.reprs import byte_size
 from paxos_ray.wire.events import (
     LOST_COORDINATOR,
+    NO_PROGRAM,
     Alarm,
     AlarmKind,
     counted,
@@ -71,6 +72,10 @@ _MAX_NAMED = 3  # the most citizens named in one reason
 def health_of(island: str, report: IslandReport) -> tuple[Health, str]:
     """Return the island's health and a sentence that explains it."""
     health, reason = _own_health(island, report)
+    if report.is_visited:
+        # A command reports at once, even before it has become the leader.
+        is_down = health == "down" and report.progress.government is not None
+        return ("down", f"{NO_PROGRAM} {reason}") if is_down else ("degraded", NO_PROGRAM)
     if not report.head_silent_s:
         return health, reason
     head = "The Ray head is down or unreachable, so no process can be started or replaced."
@@ -88,8 +93,6 @@ def _own_health(island: str, report: IslandReport) -> tuple[Health, str]:
         return "down", why
     if why := _why_degraded(island, report, government, reports):
         return "degraded", why
-    if report.is_visited:
-        return "healthy", "No program is running the island, so its runs and timers are waiting."
     if report.is_embedded:
         return "healthy", f"It is embedded in process {report.pid}, with a single copy of its data."
     if len(government.citizens) == 1:

@@ -273,8 +273,8 @@ class IslandStatus:
     - `down`: Writes are blocked. The leader or half of the voters are not responding, a replicated
       class's method is stuck, the disks are full, or no waiting write has been committed for 8 s.
     - `degraded`: A citizen is not responding, there are fewer citizens or hosts than requested, a
-      large value is lost, or an alarm is active. Alarms about failed runs, a distant citizen or an
-      unusable file do not count.
+      large value is lost, an alarm is active, or no program is running an embedded island. Alarms
+      about failed runs, a distant citizen or an unusable file do not count.
     - `healthy`: None of the above applies. An embedded island is healthy even while a group has no
       hosts yet, and `underway` names that group.
 

@@ -405,7 +405,7 @@ def test_a_dead_command_keeps_no_lock(embed, monkeypatch, changes_hands):
 def test_the_live_page_shows_the_folder(owner):
     with folders.opened("state"):
         endpoints = live_endpoints(folders.islands)
-        for _ in range(2):
-            until(lambda: '"healthy"' in json.dumps(endpoints["islands"](), default=str))
+        for health in ("healthy", "stopped"):
+            until(lambda: endpoints["islands"]()[0]["health"] == health)  # noqa: B023
             assert "approve" in json.dumps(endpoints["runs"]("shop"), default=str)
             owner.shutdown()

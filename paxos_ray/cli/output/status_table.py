@@ -19,9 +19,10 @@ from paxos_ray.cli.output.render import (
     show_event,
     table,
 )
-from paxos_ray.cli.ui.texts import limit_remarks, limit_texts, retention_texts
+from paxos_ray.cli.ui.texts import limit_remarks, limit_texts, retention_texts, state_text
 from paxos_ray.island.releases import differences, processes_of
 from paxos_ray.machines.values.reprs import byte_size
+from paxos_ray.wire.events import NO_PROGRAM
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -116,9 +117,15 @@ def actors_table(groups: Iterable[ActorsStatus]) -> Table:
     return rows
 
 
-def runs_text(group: ActorsStatus) -> str:
+def has_stopped(status: IslandStatus) -> bool:
+    """Return whether the island is embedded and no program is running it."""
+    return status.health_reason.startswith(NO_PROGRAM)
+
+
+def runs_text(group: ActorsStatus, is_stopped: bool = False) -> str:
     """Format a group's run counts, such as `2 running, 1 failed`."""
-    return ", ".join(f"{count:,} {state}" for state, count in group.runs.items())
+    counts = group.runs.items()
+    return ", ".join(f"{count:,} {state_text(state, is_stopped)}" for state, count in counts)
 
 
 def group_notes(group: ActorsStatus) -> list[str]:
@@ -210,14 +217,17 @@ def notes(status: IslandStatus) -> Iterator[str]:
     for citizen in status.citizens:
         if citizen.conversion is not None:
             yield f"{citizen.id} is moving its tables to a state file: {citizen.conversion:.0%}"
+    is_stopped = has_stopped(status)
     for group in status.actors:
+        hosts = "0" if is_stopped else _hosts(group)
         yield (
-            f"{group.name} ({group.class_name}): actors {group.actors:,}, hosts {_hosts(group)}, "
+            f"{group.name} ({group.class_name}): actors {group.actors:,}, hosts {hosts}, "
             f"messages waiting {group.waiting:,}, dead {group.dead:,}, timers {group.timers:,}"
         )
         if group.runs:
             steps = sum(host.activity.steps for host in group.hosts if host.activity)
-            yield f"runs of {group.name}: {runs_text(group)}; steps in progress {steps:,}"
+            runs = runs_text(group, is_stopped)
+            yield f"runs of {group.name}: {runs}; steps in progress {steps:,}"
         yield from group_notes(group)
     if status.waiting_messages or status.dead_messages:
         yield (

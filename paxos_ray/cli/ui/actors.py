@@ -2,6 +2,7 @@
 
 from collections.abc import Collection
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -48,6 +49,8 @@ def group_sheet(request: Request, dead_after: int, runs_before: int) -> Sheet:
     """
     viewer, group = request.viewer, request.name
     status = viewer.status(group)
+    if request.is_stopped:  # the store still lists the hosts of the last program
+        status = replace(status, hosts=())
     activity = viewer.activity(status)
     facts = {
         "Class": texts.plain(status.class_name + (", from source" if status.source else "")),
@@ -97,7 +100,7 @@ def actor_sheet(request: Request, parameter: str) -> Sheet:
         raise LookupError(f"there is no actor with the key {texts.literal(found.key, 200)}")
     facts = {
         "Class": texts.plain(found.class_name),
-        "Host": found.host or "none",
+        "Host": found.host if found.host and not request.is_stopped else "none",
         "Stored state": texts.count(found.state_bytes, "byte"),
     }
     attributes: list[list[Cell]] = [

@@ -149,7 +149,7 @@ class Safety(NamedTuple):
 
 def is_embedded(status: IslandStatus) -> bool:
     """Return whether the island runs in one process, without Ray."""
-    return any(citizen.node_id == _EMBEDDED_NODE for citizen in status.citizens)
+    return any(node.id == _EMBEDDED_NODE for node in status.nodes)
 
 
 def safety_of(status: IslandStatus, events: Sequence[IslandEvent], now: float) -> Safety:
@@ -167,7 +167,7 @@ def safety_of(status: IslandStatus, events: Sequence[IslandEvent], now: float) -
         return Safety("lost", "Data may be lost", text)
     voters = [citizen for citizen in status.citizens if citizen.seat != "constituent"]
     alive = sum(voter.alive for voter in voters)
-    if 2 * alive <= len(voters):
+    if 2 * alive <= len(voters) and not is_embedded(status):
         text = "Nothing is lost if enough voters come back."
         if 2 * sum(voter.dead for voter in voters) >= len(voters):
             if status.storage is None:

@@ -113,12 +113,12 @@ class _Live:
         """Return the groups that have runs, and the tables for `object` or the first group."""
         monitor = self._monitor(island)
         monitor.refresh()
-        viewer = monitor.objects().viewer
+        known, viewer = monitor.knowledge(), monitor.objects().viewer
         wanted = from_parameter(object)
         statuses = viewer.statuses()
         groups = {each.name: each for each in statuses if each.runs or each.name == wanted}
         name = wanted if wanted in groups else next(iter(groups), "")
-        request = objects.Request(viewer, name, "actors", choice=choice, typed=typed)
+        request = objects.Request(viewer, name, "actors", "", "", choice, typed, known.is_stopped)
         tables = actors.tables_of_runs(request, groups[name], int(before)) if groups else []
         return {
             "groups": [
@@ -127,7 +127,7 @@ class _Live:
             ],
             "group": texts.to_parameter(name),
             "tables": list(map(asdict, tables)),
-            "island": _heading(from_parameter(island), monitor.knowledge()),
+            "island": _heading(from_parameter(island), known),
         }
 
     def sheet(
@@ -150,11 +150,13 @@ class _Live:
         """
         monitor, name = self._monitor(island), from_parameter(object)
         monitor.refresh()
-        viewer = monitor.objects().viewer
+        known, viewer = monitor.knowledge(), monitor.objects().viewer
         if name:
             kind = viewer.describe(name)["kind"]
             start = from_parameter(start)
-            request = objects.Request(viewer, name, kind, search, start, choice, typed)
+            request = objects.Request(
+                viewer, name, kind, search, start, choice, typed, known.is_stopped
+            )
             key = key and from_parameter(key)
             if key and run:
                 sheet = self._runs.sheet(request, key, from_parameter(run))
@@ -169,7 +171,7 @@ class _Live:
             "sheet": asdict(sheet),
             "commands": None if self._allow_actions else _commands(sheet, target),
             "parent": None if key is None else texts.plain(name),
-            "island": _heading(from_parameter(island), monitor.knowledge()),
+            "island": _heading(from_parameter(island), known),
         }
 
     def find_island(self, name: str) -> Island:
@@ -223,6 +225,7 @@ def _heading(name: str, known: KnownState) -> dict[str, Any]:
         "health": health,
         "is_embedded": known.status is not None and is_embedded(known.status),
         "reason": texts.plain(reason),
+        "running_at": known.running_at,
         "summary": "" if known.status is None or health == "ended" else _summary(known.status),
     }
 
@@ -250,7 +253,7 @@ def _health(known: KnownState) -> tuple[str, str]:
         return "unknown", f"Cannot query the island: {error}"
     if status is None:
         return "waiting", "The island has not responded yet."
-    return status.health, status.health_reason
+    return "stopped" if known.is_stopped else status.health, status.health_reason
 
 
 def _summary(status: IslandStatus) -> str:
@@ -283,8 +286,7 @@ def _overview(name: str, known: KnownState, most_events: int | None) -> dict[str
     overview = {
         **heading,
         "now": now,
-        "seen_at": known.seen_at,
-        "is_current": known.error is None,
+        "age_s": known.seen_at and time.time() - known.seen_at,
         "incidents": [
             {
                 **marks[incident.cause.id],
@@ -312,7 +314,7 @@ def _overview(name: str, known: KnownState, most_events: int | None) -> dict[str
     if status is None:
         return overview
     if is_embedded(status) and known.error is None:
-        overview["archive"] = archive_age(status.archive, known.lacks_program)._asdict()
+        overview["archive"] = archive_age(status.archive, known.is_stopped)._asdict()
     return {
         **overview,
         "safety": _safety(heading["health"], status, known, now)._asdict(),

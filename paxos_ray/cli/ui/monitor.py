@@ -2,21 +2,22 @@
 
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 import paxos_ray
-from paxos_ray.cli import folders
+from paxos_ray.cli.output.status_table import has_stopped
 from paxos_ray.cli.ui.incidents import RECENT_S, is_embedded
 from paxos_ray.cli.ui.objects import ObjectList
 from paxos_ray.cli.ui.runs import PROGRESS_COLUMNS, progress_cells
 from paxos_ray.cli.ui.sheets import Cell, Table, actor_link, link, run_link
+from paxos_ray.cli.ui.texts import state_text
 from paxos_ray.island.viewer import RunFilter, Sample, Viewer, recent_samples
 
 if TYPE_CHECKING:
-    from paxos_ray import ActorsStatus, Island, IslandEvent, IslandStatus
+    from paxos_ray import Island, IslandEvent, IslandStatus
 
 POLL_INTERVAL_S = 0.5
 """The minimum time between polls, regardless of how many browsers show the island."""
@@ -35,34 +36,37 @@ _COUNTED = *_LISTED, "waiting", "queued"
 _ALL_STATES = *_COUNTED, "completed", "cancelled"
 
 
-def _card(
-    viewer: Viewer, groups: Sequence[ActorsStatus], all_states: bool
-) -> dict[str, Any] | None:
+def _card(viewer: Viewer, status: IslandStatus) -> dict[str, Any] | None:
     """Build the overview card that lists failed, paused and running runs across all groups.
 
     The card has a `table` of the latest runs in each state, and `counts` that link to the full
-    lists. It is None if there are no such runs. With `all_states`, a short table is padded with
-    runs in the other states.
+    lists. It is None if there are no such runs. For an embedded island, a short table is padded
+    with runs in the other states.
     """
+    all_states, is_stopped, read_at = is_embedded(status), has_stopped(status), time.time()
     counts = [
-        link(f"{group.runs[state]:,} {state} in {group.name}", object=group.name, choice=state)
+        link(
+            f"{group.runs[state]:,} {state_text(state, is_stopped)} in {group.name}",
+            object=group.name,
+            choice=state,
+        )
         for state in (_ALL_STATES if all_states else _COUNTED)
-        for group in groups
+        for group in status.actors
         if state in group.runs
     ]
     if not counts:
         return None
-    rows = [row for state in _LISTED for row in _latest_rows(viewer, groups, state)]
+    rows = [row for state in _LISTED for row in _latest_rows(viewer, status, state)]
     for state in _ALL_STATES[len(_LISTED) :] if all_states else ():
         if len(rows) < _ROWS_PER_STATE:
-            rows += _latest_rows(viewer, groups, state)[: _ROWS_PER_STATE - len(rows)]
+            rows += _latest_rows(viewer, status, state)[: _ROWS_PER_STATE - len(rows)]
     columns = ["Run", "Group", "Actor", *PROGRESS_COLUMNS]
     table = Table("Runs", columns, rows, "No running or failed runs.")
-    return {"table": asdict(table), "counts": counts}
+    return {"table": asdict(table), "counts": counts, "read_at": read_at}
 
 
-def _latest_rows(viewer: Viewer, groups: Sequence[ActorsStatus], state: str) -> list[list[Cell]]:
-    names = [group.name for group in groups if state in group.runs]
+def _latest_rows(viewer: Viewer, status: IslandStatus, state: str) -> list[list[Cell]]:
+    names = [group.name for group in status.actors if state in group.runs]
     if state == "failed":
         found = [
             (name, run) for name in names for run in viewer.latest_failures(name, _ROWS_PER_STATE)
@@ -77,7 +81,7 @@ def _latest_rows(viewer: Viewer, groups: Sequence[ActorsStatus], state: str) -> 
             run_link(name, run.key, run.id),
             link(name, object=name),
             actor_link(name, run.key),
-            *progress_cells(run),
+            *progress_cells(run, has_stopped(status)),
         ]
         for name, run in found[:_ROWS_PER_STATE]
     ]
@@ -89,14 +93,22 @@ class SlowResponse(Exception):
 
 @dataclass(frozen=True)
 class KnownState:
-    """An island's last known state, as of `seen_at`. `error` is set if the last poll failed."""
+    """An island's last known state, as of `seen_at`. `error` is set if the last poll failed.
+
+    `running_at` is when the island was last seen while it was not stopped.
+    """
 
     status: IslandStatus | None = None
     seen_at: float | None = None
     events: tuple[IslandEvent, ...] = ()
     samples: tuple[Sample, ...] = ()
     error: Exception | None = None
-    lacks_program: bool = False
+    running_at: float | None = None
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the island is embedded and no program was running it."""
+        return self.status is not None and has_stopped(self.status)
 
 
 class Monitor:
@@ -129,7 +141,7 @@ class Monitor:
 
         def read(objects: ObjectList, status: IslandStatus) -> None:
             with suppress(Exception):  # the overview already reports what is wrong with the island
-                self._runs_card = _card(objects.viewer, status.actors, is_embedded(status))
+                self._runs_card = _card(objects.viewer, status)
             self._runs_lock.release()
 
         attached, status = self._attached, known.status
@@ -182,4 +194,5 @@ class Monitor:
         since = samples[-1].time if samples else 0.0
         samples += recent_samples(island, since=since, timeout_s=_TIMEOUT_S)
         kept = tuple(sample for sample in samples if samples[-1].time - sample.time <= RECENT_S)
-        return replace(known, samples=kept, lacks_program=folders.lacks_program(island.name))
+        running_at = self._knowledge.running_at if known.is_stopped else known.seen_at
+        return replace(known, samples=kept, running_at=running_at)

@@ -148,6 +148,7 @@ class Request(NamedTuple):
         start: The cursor where the page starts.
         choice: The value of the selected `Choice`.
         typed: The text entered in each `Field`.
+        is_stopped: Whether the island is embedded and no program is running it.
     """
 
     viewer: Viewer
@@ -157,6 +158,7 @@ class Request(NamedTuple):
     start: str = ""
     choice: str = ""
     typed: Mapping[str, str] = {}
+    is_stopped: bool = False
 
     def read(self, *queries: str | tuple[Any, ...]) -> list[Any]:
         """Query the object. Each query is a method name or a tuple of name and arguments."""

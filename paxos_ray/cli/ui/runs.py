@@ -35,7 +35,7 @@ from paxos_ray.cli.ui.sheets import (
     parse_key,
     run_link,
 )
-from paxos_ray.cli.ui.texts import key_in
+from paxos_ray.cli.ui.texts import key_in, state_text
 from paxos_ray.island.viewer import RunFilter, checked_filter, parse_tags
 
 if TYPE_CHECKING:
@@ -45,7 +45,13 @@ if TYPE_CHECKING:
 _ROWS_PER_S = 2_000
 """A journal is cached for one second per this many rows, or ten if its run is unchanged."""
 
-_TONES = {"running": "accent", "paused": "warning", "completed": "good", "failed": "bad"}
+_TONES = {
+    "running": "accent",
+    "interrupted": "warning",
+    "paused": "warning",
+    "completed": "good",
+    "failed": "bad",
+}
 _ATTRIBUTES = "Tenant", "Priority", "Tags"
 PROGRESS_COLUMNS = "State", "Steps", "Latest output", "Remark"
 
@@ -66,10 +72,15 @@ FIELDS = [
 _BETWEEN_TAGS = re.compile(r",\s*(?=[^=,]+=)")
 
 
-def progress_cells(run: RunStatus) -> list[Cell]:
+def _state_cell(run: RunStatus, is_stopped: bool) -> Cell:
+    state = state_text(run.state, is_stopped)
+    return {"text": state, "tone": _TONES.get(state, "neutral")}
+
+
+def progress_cells(run: RunStatus, is_stopped: bool) -> list[Cell]:
     """Return the cells for `PROGRESS_COLUMNS`."""
     return [
-        {"text": run.state, "tone": _TONES.get(run.state, "neutral")},
+        _state_cell(run, is_stopped),
         f"{run.steps:,}",
         "" if run.latest_output is None else code(run.latest_output),
         error(run.error) if run.error else texts.plain(remark(run), 200),
@@ -83,7 +94,7 @@ def runs_table(request: Request, counts: dict[str, int], before: int) -> Table:
     """
     is_search = any(request.typed.values())
     choices = [
-        Choice(state, state or "all", None if is_search else count)
+        Choice(state, state_text(state, request.is_stopped) or "all", None if is_search else count)
         for state, count in {"": sum(counts.values()), **counts}.items()
     ]
     empty = "No run matches." if is_search else "No run is in this state."
@@ -109,7 +120,7 @@ def runs_table(request: Request, counts: dict[str, int], before: int) -> Table:
             *(own.get(name, "") for name in used),
             version_text(run),
             f"{run.created:%Y-%m-%d %H:%M:%S} UTC",
-            *progress_cells(run),
+            *progress_cells(run, request.is_stopped),
         ]
         for run, own in zip(runs, attributes, strict=True)
     ]
@@ -152,7 +163,7 @@ class RunSheets:
         run = journal.status
         end = run.changed if run.has_ended else max(now, run.changed)
         facts = {
-            "State": run.state,
+            "State": state_text(run.state, request.is_stopped),
             "Number": str(run.number),
             "Method": texts.plain(run.method),
             "Completed steps": f"{run.steps:,}",
@@ -165,19 +176,21 @@ class RunSheets:
         start = int(request.start or 0)
         page = timeline.page_of(journal.rows, request.choice, request.search, start, now)
         family = request.viewer.family(request.name, run.key, id, PAGE_ROWS)
-        tables = [*journal.tables, *family_tables(family)]
+        tables = [*journal.tables, *family_tables(family, request.is_stopped)]
         return Sheet(texts.plain(id), "run", facts, tables, page, _offers(run))
 
     def _journal(self, request: Request, key: ActorKey, id: str) -> _Journal:
         viewer, group, last = request.viewer, request.name, self._last
         status = viewer.run(group, key, id)
-        source = viewer, group, status.number, status.created
+        is_stopped = request.is_stopped
+        source = viewer, group, status.number, status.created, is_stopped
         if last is not None and last.source == source:
             valid_s = len(last.rows) // _ROWS_PER_S * (10 if last.status == status else 1)
             if time.monotonic() - last.read_at < valid_s:
                 return last
         history = viewer.history(group, key, id)
-        rows, tables = timeline.rows_of(history), [_outcome(group, history), _totals(history.steps)]
+        rows = timeline.rows_of(history, is_stopped)
+        tables = [_outcome(group, history, is_stopped), _totals(history.steps, is_stopped)]
         self._last = last = _Journal(source, time.monotonic(), history.status, rows, tables)
         return last
 
@@ -191,7 +204,7 @@ def _offers(run: RunStatus) -> list[Offer]:
     return offers
 
 
-def _outcome(group: str, history: RunHistory) -> Table:
+def _outcome(group: str, history: RunHistory, is_stopped: bool) -> Table:
     run = history.status
     cells = {"Actor": actor_link(group, run.key), **_attributes(run)}
     if run.latest_output is not None:
@@ -204,22 +217,25 @@ def _outcome(group: str, history: RunHistory) -> Table:
         cells["Result"] = code(history.result)
     elif run.error:
         cells["Error"] = error(run.error)
+    elif is_stopped and run.state in ("running", "queued"):
+        cells["Waiting for"] = "a program to run the island"
     elif not run.has_ended:
         cells["Waiting for"] = texts.plain(run.waits_for or "its actor")
     return Table("Summary", list(cells), [list(cells.values())], "")
 
 
-def _totals(steps: list[RunStep]) -> Table:
+def _totals(steps: list[RunStep], is_stopped: bool) -> Table:
     rows: list[list[Cell]] = []
     for totals in totals_by_name(steps, SHOWN_NAMES):
         name, *cells = totals_row(totals)
         longest = "" if totals.longest_time is None else duration(totals.longest_time)
         rows.append([{"code": name}, *cells, longest, f"{totals.failed_attempts:,}"])
     columns = [*TOTALS_COLUMNS, "Longest", "Failed attempts"]
+    columns[columns.index("Running")] = state_text("running", is_stopped).capitalize()
     return Table("Steps by name", columns, rows, "No steps have started.")
 
 
-def family_tables(family: Family) -> list[Table]:
+def family_tables(family: Family, is_stopped: bool = False) -> list[Table]:
     """Build a run's parent and child tables, if any."""
 
     def row(relative: Relative) -> list[Cell]:
@@ -229,7 +245,7 @@ def family_tables(family: Family) -> list[Table]:
             link(group, object=group),
             actor_link(group, run.key),
             {"code": texts.plain(run.method)},
-            {"text": run.state, "tone": _TONES.get(run.state, "neutral")},
+            _state_cell(run, is_stopped),
         ]
 
     tables = []

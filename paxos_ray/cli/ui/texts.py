@@ -90,6 +90,11 @@ def count(number: int, noun: str) -> str:
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
+def state_text(state: str, is_stopped: bool) -> str:
+    """Return the state of a run or an attempt. Nothing runs on an island without its program."""
+    return "interrupted" if is_stopped and state == "running" else state
+
+
 def to_parameter(text: str) -> str:
     """Escape lone surrogates so that any string can go in a URL."""
     return re.sub("[%\ud800-\udfff]", lambda match: f"%{ord(match[0]):04x}", text)

@@ -74,11 +74,11 @@ _FILTERS: dict[str, Callable[[Row], bool]] = {
 }
 
 
-def rows_of(history: paxos_ray.RunHistory) -> list[Row]:
-    """Return all of a run's rows, ordered by start time."""
+def rows_of(history: paxos_ray.RunHistory, is_stopped: bool = False) -> list[Row]:
+    """Return all of a run's rows, ordered by start time. See `Request` for `is_stopped`."""
     run = history.status
     rows = [
-        _step_row(number, each)
+        _step_row(number, each, is_stopped)
         if isinstance(each, paxos_ray.RunStep)
         else _event_row(number, each, run.method)
         for number, each in enumerate(in_order(history), 1)
@@ -89,7 +89,7 @@ def rows_of(history: paxos_ray.RunHistory) -> list[Row]:
     return rows
 
 
-def _step_row(number: int, step: paxos_ray.RunStep) -> Row:
+def _step_row(number: int, step: paxos_ray.RunStep, is_stopped: bool) -> Row:
     bars = [
         Bar(each.state, each.began, each.ended, each.error or "", process_text(each))
         for each in step.attempts
@@ -107,6 +107,9 @@ def _step_row(number: int, step: paxos_ray.RunStep) -> Row:
     tone = _STEP_TONES.get(step.state, "good")
     if is_problem(step) and step.state != "failed":
         tone = "warning"
+    if is_stopped and step.state == "running":  # nothing records when the program stopped
+        tone = "warning"
+        bars[-1] = bars[-1]._replace(state="interrupted", ended=bars[-1].began, text="")
     return Row(
         number, "step", texts.plain(step.name, 200), tone, bars, texts.plain(step.label or "")
     )
@@ -211,9 +214,10 @@ def _row_json(row: Row, scale: Scale, now: datetime) -> dict[str, Any]:
     outcome = last_exception(last.text) if last.state == "failed" else last.text
     if row.kind == "step" and not outcome:
         outcome = last.state
+    is_timed = last.state not in ("event", "interrupted")
     return {
         **row._asdict(),
-        "duration": duration((last.ended or now) - row.bars[0].began) * (last.state != "event"),
+        "duration": duration((last.ended or now) - row.bars[0].began) * is_timed,
         "outcome": "" if row.kind == "resume" else texts.plain(outcome, 100),
         "attempts": len(row.bars),
         "bars": [

@@ -84,7 +84,8 @@ def test_a_replica_that_hangs_does_not_hold_up_the_overview(shop, groups, monkey
     released = threading.Event()
     monkeypatch.setattr(Viewer, "runs", lambda *_: released.wait())
     try:
-        assert [endpoints["island"]("shop")["runs"] for _ in range(2)] == [card, card]
+        tables = [endpoints["island"]("shop")["runs"]["table"] for _ in range(2)]
+        assert tables == [card["table"]] * 2
     finally:
         released.set()
 

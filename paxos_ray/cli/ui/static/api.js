@@ -2,6 +2,8 @@
 
 const token = new URLSearchParams(location.search).get("token") ?? "";
 
+const TIMEOUT_MS = 45_000; // longer than the server waits for an action
+
 /** The server did not respond or no longer accepts this page's token. */
 export class Disconnected extends Error {}
 
@@ -24,7 +26,7 @@ async function request(url, options) {
   let response;
   let reply;
   try {
-    response = await fetch(url, options);
+    response = await fetch(url, { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) });
     reply = await response.json();
   } catch {
     throw new Disconnected("paxos-ray ui is not responding");

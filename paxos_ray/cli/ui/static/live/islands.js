@@ -3,7 +3,8 @@
 import { ask } from "../api.js";
 import { html } from "../dom.js";
 import { sparkline } from "./chart.js";
-import { ago, number } from "./format.js";
+import { ago, clock, number } from "./format.js";
+import { RUNNING } from "./freshness.js";
 import { href, replaceRoute } from "./route.js";
 import { healthBadge, prose } from "./symbols.js";
 
@@ -26,11 +27,21 @@ export const islandsView = {
 };
 
 function card(island) {
-  const { id, name, health, reason, summary, samples, incidents, now } = island;
+  const {
+    id,
+    name,
+    health,
+    reason,
+    summary,
+    samples,
+    incidents,
+    now,
+    running_at: runningAt,
+  } = island;
   const [last, incident] = [samples.at(-1), incidents.at(-1)];
   return html(
     "li",
-    { class: "card", "data-key": id },
+    { class: RUNNING.includes(health) ? "card" : "card outdated", "data-key": id },
     html(
       "header",
       {},
@@ -39,14 +50,18 @@ function card(island) {
     ),
     html("p", {}, prose(reason)),
     html("p", { class: "muted" }, summary),
-    last && [
-      sparkline(samples, "writes_per_s"),
-      html(
-        "p",
-        { class: "muted" },
-        `${number(last.writes_per_s)} writes and ${number(last.reads_per_s)} reads per second`,
-      ),
-    ],
+    runningAt &&
+      !RUNNING.includes(health) &&
+      html("time", {}, `Last seen running at ${clock(runningAt)}`),
+    last &&
+      RUNNING.includes(health) && [
+        sparkline(samples, "writes_per_s"),
+        html(
+          "p",
+          { class: "muted" },
+          `${number(last.writes_per_s)} writes and ${number(last.reads_per_s)} reads per second`,
+        ),
+      ],
     incident &&
       html(
         "footer",

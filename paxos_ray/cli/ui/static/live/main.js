@@ -2,15 +2,15 @@
 //
 // A view has `load(route)`, which queries the server, and `draw(data, route, redraw)`.
 
-import { Disconnected } from "../api.js";
 import { html, update } from "../dom.js";
 import { eventsView } from "./events.js";
 import { clock } from "./format.js";
+import { freshnessOf, lapseNotice, withLapse } from "./freshness.js";
 import { islandsView } from "./islands.js";
 import { objectsView, runsView, sheetView } from "./objects.js";
 import { overview } from "./overview.js";
 import { currentRoute, href } from "./route.js";
-import { healthBadge, notice } from "./symbols.js";
+import { HEALTH, healthBadge } from "./symbols.js";
 
 const REFRESH_INTERVAL_MS = 1000;
 const TABS = { "": "Overview", runs: "Runs", objects: "Objects", events: "Events" };
@@ -19,6 +19,7 @@ const main = document.getElementById("main");
 const state = { route: {}, data: null, error: null, loadedAt: null, paused: false };
 let lastRequest = 0;
 let timer = 0;
+let drawnLapse;
 
 function viewOf({ island, view, object, run }) {
   if (!island) return islandsView;
@@ -53,6 +54,7 @@ function navigate(event) {
   const route = currentRoute();
   const moved = placeOf(route) !== placeOf(state.route);
   Object.assign(state, { route }, moved && { data: null, error: null });
+  if (moved) state.loadedAt = Date.now() / 1000;
   draw();
   if (moved && event) {
     scrollTo(0, 0);
@@ -69,11 +71,16 @@ function togglePause() {
 }
 
 function draw() {
-  const { route, data, error } = state;
+  const { route, error } = state;
+  const freshness = freshnessOf(state);
+  const { lapse } = freshness;
+  const data = withLapse(state.data, lapse);
   const island = data?.island;
   const title = island?.name ?? route.island ?? "Islands";
-  document.title = [title, island?.health, "paxos_ray"].filter(Boolean).join(" · ");
-  update(document.getElementById("bar"), bar());
+  const health = HEALTH[lapse ?? island?.health];
+  drawnLapse = lapse;
+  document.title = [title, health?.word, "paxos_ray"].filter(Boolean).join(" · ");
+  update(document.getElementById("bar"), bar(freshness));
   update(
     main,
     html(
@@ -84,10 +91,18 @@ function draw() {
       island && html("p", { class: "muted" }, island.summary),
       route.island && tabs(route),
     ),
-    html("div", { role: "alert", "data-key": "problem" }, error && problem(error, data)),
     html(
       "div",
-      { class: "view", "data-key": placeOf(route), "aria-busy": String(!data && !error) },
+      { role: "alert", "data-key": "problem" },
+      lapseNotice(freshness, island, health?.tone),
+    ),
+    html(
+      "div",
+      {
+        class: lapse ? "view outdated" : "view",
+        "data-key": placeOf(route),
+        "aria-busy": String(!data && !error),
+      },
       data ? viewOf(route).draw(data, route, draw) : !error && html("p", {}, "Loading…"),
     ),
   );
@@ -96,9 +111,9 @@ function draw() {
     field.value = route[field.name] ?? "";
 }
 
-function bar() {
-  const { error, loadedAt, paused } = state;
-  const [tone, word] = paused ? ["neutral", "Paused"] : error ? ["bad", "Stale"] : ["good", "Live"];
+function bar({ lapse, time }) {
+  const { paused } = state;
+  const { tone, word } = HEALTH[lapse] ?? { tone: "good", word: "Live" };
   const all = href({ view: "islands" });
   return [
     html("a", { class: "brand", href: all }, "paxos_ray"),
@@ -107,7 +122,7 @@ function bar() {
       "span",
       { class: `freshness ${tone}` },
       word,
-      loadedAt && html("time", {}, clock(loadedAt)),
+      time && lapse !== "stopped" && html("time", {}, clock(time)),
     ),
     html("button", { type: "button", onclick: togglePause }, paused ? "Resume" : "Pause"),
   ];
@@ -121,15 +136,14 @@ function tabs({ island, view: shown = "" }) {
   return html("nav", { class: "tabs", "aria-label": "Island views" }, links);
 }
 
-function problem(error, data) {
-  const lead = error instanceof Disconnected ? "No connection: " : "Cannot load this view: ";
-  const rest = data ? ` Showing data as of ${clock(state.loadedAt)}.` : "";
-  return notice("bad", html("strong", {}, lead), error.message.replace(/\.?$/, "."), rest);
-}
-
 addEventListener("hashchange", navigate);
 addEventListener("acted", refresh);
-document.addEventListener("visibilitychange", () => state.paused || document.hidden || refresh());
+document.addEventListener("visibilitychange", () => {
+  draw();
+  if (!state.paused && !document.hidden) refresh();
+});
+// A request that hangs never leads to a redraw.
+setInterval(() => freshnessOf(state).lapse === drawnLapse || draw(), REFRESH_INTERVAL_MS / 2);
 addEventListener("keydown", (event) => {
   if (document.querySelector("dialog")) return;
   const field = main.querySelector("input:not(:focus)");

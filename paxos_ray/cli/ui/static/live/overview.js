@@ -6,6 +6,7 @@ import { html } from "../dom.js";
 import { activity } from "./activity.js";
 import { latestEvents } from "./events.js";
 import { ago, clock, count } from "./format.js";
+import { STALE_S } from "./freshness.js";
 import { cell, table } from "./objects.js";
 import { picture } from "./picture.js";
 import { href } from "./route.js";
@@ -27,7 +28,7 @@ export const overview = {
   draw({ island }, route, redraw) {
     const health = HEALTH[island.health];
     const present = answer("Right now", health, health.word, island.reason);
-    if (island.seen_at === null) return present;
+    if (island.age_s === null) return present;
     const { archive, safety } = island;
     const { verdict, title, text } = archive ?? safety;
     const answers = html(
@@ -43,7 +44,7 @@ export const overview = {
       archive && safety.verdict !== "safe" && lossNotice(safety),
       island.alarms.map((alarm) => notice("warning", prose(alarm))),
     );
-    const runs = island.runs && runsCard(island.runs, route);
+    const runs = island.runs && runsCard(island, route);
     const details = html(
       "div",
       { class: island.is_embedded ? "details embedded" : "details" },
@@ -73,9 +74,15 @@ function resourcesCard({ nodes, releases, underway }) {
   );
 }
 
-function runsCard({ table: runs, counts }, route) {
+/** The runs are read from a replica, which may hang while the island reports its health. */
+function runsCard({ runs: { table: runs, counts, read_at: readAt }, now }, route) {
   const links = counts.map((each) => cell(each, route));
-  return table(runs, route, html("nav", { class: "counts", "aria-label": "All runs" }, links));
+  const isOld = now - readAt > STALE_S;
+  const note = isOld ? `As last read, at ${clock(readAt)}.` : "";
+  const filters = html("nav", { class: "counts", "aria-label": "All runs" }, links);
+  const card = table({ ...runs, note }, route, filters);
+  card.classList.toggle("outdated", isOld);
+  return card;
 }
 
 function answer(question, { tone, shape }, word, explanation) {

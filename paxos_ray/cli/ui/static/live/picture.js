@@ -24,21 +24,12 @@ const STATES = {
   left: { word: "Left", tone: "neutral", shape: "off", gone: true },
 };
 
-export function picture({
-  id,
-  nodes,
-  incidents,
-  releases,
-  underway,
-  seen_at: seenAt,
-  is_current: isCurrent,
-}) {
-  const remark = isCurrent
-    ? "Each replica (citizen) has all the data. Writes continue while most voters are alive."
-    : `As last seen, at ${clock(seenAt)}.`;
+export function picture({ id, nodes, incidents, releases, underway }) {
+  const remark =
+    "Each replica (citizen) has all the data. Writes continue while most voters are alive.";
   return html(
     "section",
-    { class: isCurrent ? "card picture" : "card picture outdated" },
+    { class: "card picture" },
     html("header", {}, html("h2", {}, "Nodes and replicas"), html("p", { class: "muted" }, remark)),
     html(
       "div",

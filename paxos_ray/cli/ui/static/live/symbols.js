@@ -32,6 +32,9 @@ export const HEALTH = {
   waiting: { word: "Connecting", tone: "neutral", shape: "question" },
   locked: { word: "No access", tone: "neutral", shape: "lock" },
   ended: { word: "Shut down", tone: "neutral", shape: "off" },
+  stopped: { word: "No program", tone: "bad", shape: "off" },
+  stale: { word: "Stale", tone: "bad", shape: "question" },
+  paused: { word: "Paused", tone: "neutral", shape: "question" },
 };
 
 export const SEVERITY = {

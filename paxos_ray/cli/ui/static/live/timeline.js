@@ -5,9 +5,11 @@ import { count, number } from "./format.js";
 import { href } from "./route.js";
 
 const MIN_LABELLED_WIDTH = 0.12;
+const UNTIMED = ["event", "interrupted"];
 const LEGEND = {
   completed: "completed",
   running: "running",
+  interrupted: "interrupted",
   failed: "failed",
   lost: "lost with its process",
   cancelled: "cancelled",
@@ -63,7 +65,7 @@ function scale(axis, breaks) {
 
 function mark(state, { left, width, duration }, label) {
   const style = { "--left": left.toFixed(5), "--width": width.toFixed(5) };
-  const title = LEGEND[state] && `${LEGEND[state]}: ${duration}`;
+  const title = LEGEND[state] && LEGEND[state] + (UNTIMED.includes(state) ? "" : `: ${duration}`);
   return html("span", { "data-mark": state, style, title }, label);
 }
 
@@ -107,7 +109,7 @@ function detail({ state, began, duration, process, text }, attempt) {
     "div",
     {},
     attempt && `Attempt ${attempt}: ${LEGEND[state]}. `,
-    html("span", { class: "muted" }, state === "event" ? began : `${duration} from ${began}`),
+    html("span", { class: "muted" }, UNTIMED.includes(state) ? began : `${duration} from ${began}`),
     process ? html("span", { class: "muted" }, `, ${process}`) : null,
     text ? html("pre", {}, text) : null,
   );
