@@ -66,6 +66,13 @@ def links(citizens, roles=None):
     return cases(citizens, (*one_way, *both_ways))
 
 
+def break_link(island, link):
+    sender, direction, receiver = link
+    machines = machines_by_role(island)
+    ends = machines[sender], machines[receiver]
+    island.network.blocked |= {ends, ends[::-1]} if direction == "and" else {ends}
+
+
 @pytest.mark.parametrize(("citizens", "roles"), lost_sets(3) + lost_sets(5))
 def test_lost_nodes(citizens, roles):
     voters = len({*roles} - {*OTHERS})
@@ -105,12 +112,10 @@ def test_two_losses_in_sequence(citizens, roles):
 
 @pytest.mark.parametrize(("citizens", "link"), links(3) + links(5))
 def test_a_broken_link(citizens, link):
-    sender, direction, receiver = link
+    sender, _, receiver = link
 
     async def scenario(island):
-        machines = machines_by_role(island)
-        ends = machines[sender], machines[receiver]
-        island.network.blocked |= {ends, ends[::-1]} if direction == "and" else {ends}
+        break_link(island, link)
         # The coordinator replaces a voter that it cannot reach, because there is a spare node.
         await keeps_serving(island, PER_LINK + PER_LOSS, seconds=30.0)
         # Between relays, each end's voter is lost to the other relay until TCP resends.
@@ -122,10 +127,23 @@ def test_a_broken_link(citizens, link):
     play(scenario, citizens, citizens + 1)
 
 
+@pytest.mark.parametrize(("seed", "delay_s"), [(1, 1.5), (2, 0.3), (2, 0.9)])
+@pytest.mark.parametrize(("citizens", "link"), links(3, RELAYS[:2]))
+def test_the_relays_link_breaks_at_other_moments(citizens, link, seed, delay_s):
+    """Both relays give turns to the third voter, whose election needs one of them to finish it."""
+
+    async def scenario(island):
+        await asyncio.sleep(delay_s)
+        break_link(island, link)
+        await keeps_serving(island, PER_LINK + PER_LOSS, seconds=STEADY_S)
+
+    play(scenario, citizens, citizens + 1, seed)
+
+
 @pytest.mark.parametrize(("citizens", "link"), links(3) + links(5, RELAYS))
 def test_a_host_behind_a_broken_link(citizens, link):
     """Each end calls a host on the other end, unless that is the head."""
-    sender, direction, receiver = link
+    sender, _, receiver = link
 
     async def scenario(island):
         machines = machines_by_role(island)
@@ -133,7 +151,7 @@ def test_a_host_behind_a_broken_link(citizens, link):
         callers = [HostCaller(island, *way) for way in (ends, ends[::-1]) if way[1] != HEAD]
         for caller in callers:
             await caller.is_running.wait()
-        island.network.blocked |= {ends, ends[::-1]} if direction == "and" else {ends}
+        break_link(island, link)
         await asyncio.sleep(3 * MAX_DETOUR_S)
         island.network.blocked.clear()
         await asyncio.sleep(MAX_DETOUR_S)

@@ -99,11 +99,18 @@ class CitizenCalls:
         self.patience = Patience(limit_s)
         self._loop = asyncio.get_running_loop()
 
-    def deliver(self, id: str, request: bytes, done: Done) -> None:
-        """Send a request to citizen `id`, and call `done` with its reply or `LOST`."""
+    def deliver(self, id: str, request: bytes, done: Done, is_urgent: bool = False) -> None:
+        """Send a request to citizen `id`, and call `done` with its reply or `LOST`.
+
+        An urgent request, such as a candidate's, never waits for a hung citizen. During that wait,
+        a relay at the other end of a broken link would take the candidate's next pulse, and each
+        relay would lose the one that only the other can deliver.
+        """
         member = self._members.get(id)
         if member is None:
             spawn(self._find_and_deliver(id, request, done))
+        elif is_urgent and member.hung_at is not None:
+            done(LOST)
         else:
             self._deliver(member, request, done)
 

@@ -661,14 +661,14 @@ class _Round:
             if answer is not LOST:
                 turn = self._router.on_turn_result(self._member, answer)
             if turn is not None and turn.bundle is not None:
-                self._relay(turn.bundle, turn.top)
+                self._relay(turn.bundle, turn.top, turn.urgent)
                 return
         except Exception:
             log.exception("island %s: a round failed", self._router.island)
             turn = None
         self._ended(turn is not None)
 
-    def _relay(self, bundle: Bundle, top: Position | None) -> None:
+    def _relay(self, bundle: Bundle, top: Position | None, is_urgent: bool) -> None:
         """Send each recipient its request."""
         envelopes = bundle.envelopes
         self._key, self._top = bundle.key, top
@@ -677,7 +677,7 @@ class _Round:
         self._sent_at = self._router.clock()
         for id, request in envelopes:
             self._size = len(request)
-            self._router.citizens.deliver(id, request, partial(self._on_reply, id))
+            self._router.citizens.deliver(id, request, partial(self._on_reply, id), is_urgent)
         if not envelopes:
             self._return_replies()
 

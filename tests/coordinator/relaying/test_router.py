@@ -1,6 +1,7 @@
 """How often a relay calls citizens, in particular those that do not respond."""
 
 import asyncio
+from math import inf
 from types import SimpleNamespace
 from typing import Any
 
@@ -22,7 +23,7 @@ from paxos_ray.coordinator.relaying.router import (
 from paxos_ray.coordinator.relaying.scheduling import TurnScheduler
 from paxos_ray.coordinator.survey import report_of
 from paxos_ray.wire.codec import seal
-from paxos_ray.wire.messages import READ, CallResult, TurnResult
+from paxos_ray.wire.messages import READ, Bundle, CallResult, TurnResult
 from paxos_ray.wire.requests import ReportStatus
 from paxos_ray.wire.settings import Settings
 from tests.coordinator.fake_citizens import Silent
@@ -67,6 +68,24 @@ def test_responses_from_another_cluster_are_ignored() -> None:
         assert router.members == {}
         assert router.foreign == {"b": (member, "rome")}
         assert not member.able, "and it is not called again"
+        router.close()
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("is_candidate", [True, False])
+def test_a_candidate_does_not_wait_for_a_hung_citizen(is_candidate: bool) -> None:
+    async def run() -> None:
+        router = Router("island", Settings())
+        sender, hung = Member("a", Silent()), Member("b", Silent(), hung_at=0.0)
+        hung.probed_at = -inf
+        router.members.update(a=sender, b=hung)
+        bundle = Bundle("key", (("b", b"request"),))
+        turn = TurnResult((), 0, None, None, is_candidate, None, None, bundle, "")
+        relaying = asyncio.create_task(router.continue_round(sender, turn))
+        await asyncio.sleep(0)
+        assert (bool(sender.calls), bool(hung.calls)) == (is_candidate, not is_candidate)
+        relaying.cancel()
         router.close()
 
     asyncio.run(run())
