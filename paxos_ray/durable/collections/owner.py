@@ -35,8 +35,14 @@ class ItemCodec(Protocol):
 
     version: int
 
-    def load(self, item: StoredItem, table: ItemTable, migration: FieldMatcher | None) -> Any:
-        """Deserialize an item."""
+    def load(
+        self,
+        item: StoredItem,
+        table: ItemTable,
+        migration: FieldMatcher | None,
+        loaders: dict[object, Any],
+    ) -> Any:
+        """Deserialize an item. The codec may keep `loaders` for the turn's other items."""
 
     def pack_changed(self, table: ItemTable, is_query: bool) -> dict[str, bytes]:
         """Pickle the touched items and return the ones that changed, by key."""
@@ -50,7 +56,7 @@ class ActorCollections:
     """
 
     __slots__ = (
-        *("_codec", "_found", "_last_number", "_stored"),
+        *("_codec", "_found", "_last_number", "_loaders", "_stored"),
         *("cache_bytes", "known", "migration", "reader", "size"),
     )
 
@@ -68,6 +74,7 @@ class ActorCollections:
         self._stored: dict[int, int] = {}  # estimated bytes per collection in the last state
         self._found: dict[int, Reference] = {}  # the new state's collections, all locked
         self._last_number = 0
+        self._loaders: dict[object, Any] = {}  # see `ItemCodec.load`
 
     def __enter__(self) -> None:
         pass
@@ -87,7 +94,7 @@ class ActorCollections:
 
     def load(self, item: StoredItem, table: ItemTable) -> Any:
         """See `ItemSource.load`."""
-        return self._codec.load(item, table, self.migration)
+        return self._codec.load(item, table, self.migration, self._loaders)
 
     def check_open(self, table: ItemTable) -> None:
         """See `ItemSource.check_open`."""
@@ -167,6 +174,7 @@ class ActorCollections:
     def close(self) -> None:
         """Free the items when the actor is unloaded, without waiting for garbage collection."""
         self.known = {}
+        self._loaders = {}
 
     def keeps(self, changes: ItemChanges) -> bool:
         """Return whether the changed collection is in both the previous and the new state."""
@@ -184,6 +192,7 @@ class ActorCollections:
     def settle(self, changes: list[ItemChanges]) -> None:
         """Apply the changes of a successful turn."""
         self.reader = None  # a page from before this turn would be stale
+        self._loaders = {}
         by_number = {each.collection: each for each in changes}
         collections = list(self._collections())
         self.known = {}

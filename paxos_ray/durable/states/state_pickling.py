@@ -47,7 +47,7 @@ _PICKLING_HOOKS = ("__getstate__", "__reduce__", "__reduce_ex__", "__getnewargs_
 
 
 class StateLoader(RowMatcher):
-    """Loads one state or item, or the arguments of one call."""
+    """Loads one state, the arguments of one call, or items for as long as it `is_reusable`."""
 
     def __init__(
         self,
@@ -71,6 +71,12 @@ class StateLoader(RowMatcher):
         self._is_copy = is_copy
         self._code_of = code_of
         self._fast = not has_finalizers
+        self._resolved: dict[tuple[str, str, bytes], type] = {}
+
+    @property
+    def is_reusable(self) -> bool:
+        """Whether no pickle so far needed matching, which leaves notes that apply only to it."""
+        return self._fast
 
     def _find_class(self, module: str, name: str) -> Any:
         if (module, name) == HANDLE_LOADER:
@@ -105,6 +111,12 @@ class StateLoader(RowMatcher):
             fill(function, state)
 
     def _resolve(self, module: str, name: str, packed: bytes) -> type:
+        key = module, name, packed
+        if not (self._fast and key in self._resolved):
+            self._resolved[key] = self._resolve_anew(*key)
+        return self._resolved[key]
+
+    def _resolve_anew(self, module: str, name: str, packed: bytes) -> type:
         cls = super()._resolve(module, name, packed)
         if intercepts_attributes(cls):
             self._leave_fast_attempt()

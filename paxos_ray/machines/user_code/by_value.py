@@ -236,7 +236,7 @@ def pack(
     Pickling can raise almost any exception.
     """
     buffer = buffer or BytesIO()
-    pickler = new_pickler(_ValueReducer, buffer, reduce, keep)
+    pickler = new_pickler(ValueReducer, buffer, reduce, keep)
     pickler.known = known
     pickler.ordinary = {cls for cls in ordinary if cls not in pickler.dispatch_table}
     pickler.dump(value)
@@ -278,7 +278,7 @@ def makes_code(module: str, name: str) -> bool:
 
 def pack_function(function: Callable[..., Any], reduce: Reduce | None = None) -> bytes:
     """Pickle a function along with all user code that it refers to."""
-    return pack_code(_ValueReducer, [function], reduce, observer=on_packed.get())
+    return pack_code(ValueReducer, [function], reduce, observer=on_packed.get())
 
 
 def pack_with_code(value: Any, reduce: Reduce) -> bytes:
@@ -367,7 +367,7 @@ def pack_in_parts(value: Any, keep: Callable[[pickle.PickleBuffer], object]) -> 
 
     `keep` is called with each buffer and returns whether to copy it into the pickle.
     """
-    kind = Reducer if current_application() is None else _ValueReducer
+    kind = Reducer if current_application() is None else ValueReducer
     buffer = BytesIO()
     new_pickler(kind, buffer, refuse_object_ref, keep).dump(value)
     return buffer.getvalue()
@@ -434,7 +434,7 @@ def _reduce_in(application: Application, value: Any) -> tuple[Any, ...] | None:
     return None
 
 
-class _ValueReducer(Reducer):
+class ValueReducer(Reducer):
     """Pickles a user class as a call to `resolve`, and an application's functions by name."""
 
     known: Catalogue | None = None

@@ -167,6 +167,11 @@ def new_pickler[R: Reducer](
     return pickler
 
 
+def based_on_cloudpickle[R: Reducer](kind: type[R]) -> type[R]:
+    """Return the class that `new_pickler` would use, for a `Reducer` with other parameters."""
+    return cast(type[R], _based_on(_pickling, cast(type, kind)))
+
+
 @cache
 def _based_on(pickling: Any, kind: type) -> Any:
     return type(kind.__name__, (kind, pickling.Pickler), {})

@@ -4,6 +4,7 @@ import copy
 import gc
 import pickle
 import sys
+from collections import namedtuple
 from types import ModuleType, SimpleNamespace
 from uuid import UUID
 
@@ -309,6 +310,14 @@ def test_a_migration_converts_and_rewrites_any_number_of_items(deploy, chat, mon
     assert repr(chats.inspect_items("ann", "old")) == "{0: Line(text='a', size=1)}"
 
 
+def test_each_item_is_matched_by_its_own_fields(island, chat):
+    for fields in ("a b", "b a"):
+        chat.do("self.lines.append(argument)", namedtuple("Pair", fields)(a=1, b=2))
+        island.kill_hosts()  # a host keeps the first class of each name
+    assert chat.ask("[(each.a, each.b) for each in reversed(self.lines)]") == [(1, 2)] * 2
+    assert chat.ask("[(each.a, each.b) for each in self.lines]") == [(1, 2)] * 2
+
+
 def test_an_item_that_does_not_fit_new_code_is_kept(deploy, chat):
     chat.do("self.lines.append(Line('a'))")
     deploy("text: str; size: int")
@@ -316,6 +325,13 @@ def test_an_item_that_does_not_fit_new_code_is_kept(deploy, chat):
         chat.ask("self.lines[0].text")
     deploy("text: str; size: int = 7")
     assert chat.ask("self.lines[0].text, self.lines[0].size") == ("a", 7)
+
+
+def test_items_of_several_versions_load_in_one_turn(deploy, chat):
+    chat.do("self.lines.extend([{'a': Line}, Line('a'), Line('b')])")
+    deploy("text: str; size: int = 7")
+    chat.do("self.lines.append(Line('c', 1)); self.lines.appendleft(Line('d', 2))")
+    assert chat.ask("[getattr(each, 'size', 0) for each in self.lines]") == [2, 0, 7, 7, 1]
 
 
 def test_a_collection_has_the_code_of_a_class_once(island, chats, chat):

@@ -62,7 +62,7 @@ class Contents(NamedTuple):
 class _Codec:
     version = 1
 
-    def load(self, item: StoredItem, table: ItemTable, migration: object) -> Any:
+    def load(self, item: StoredItem, table: ItemTable, migration: object, loaders: object) -> Any:
         return pickle.loads(item.packed)
 
     def pack_changed(self, table: ItemTable, is_query: bool) -> dict[str, bytes]:
