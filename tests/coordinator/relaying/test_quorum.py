@@ -11,8 +11,7 @@ from paxos_ray import Citizen, Government, NoQuorum, Position, TimedOut
 from paxos_ray.client.response import Response
 from paxos_ray.coordinator.relaying.quorum import GRACE_S, Quorum, lack_of_room
 from paxos_ray.wire.settings import Settings
-
-SOON_S = 60.0
+from tests.support.soon import SOON_S, until
 
 
 def government(*ids: str) -> Government:
@@ -80,8 +79,7 @@ def test_a_waiting_thread_is_interrupted_and_may_wait_again() -> None:
 
     waiting = threading.Thread(target=wait)
     waiting.start()
-    while response._callbacks is None:
-        pass
+    until(lambda: response.is_awaited)  # only current waiters are interrupted
     response.interrupt(NoQuorum("two are missing"))
     waiting.join(SOON_S)
     assert isinstance(errors[0], NoQuorum)
