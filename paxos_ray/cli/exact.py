@@ -60,6 +60,10 @@ def encode(value: Any, depth: int = _MAX_DEPTH) -> Any:
     return {kind.__name__: inner}
 
 
+class _NotExact(ValueError):
+    """A JSON object is not an exact form."""
+
+
 def decode(read: Any) -> Any:
     """Decode an exact form. Raises `ValueError` if `encode` could not have produced it."""
     if isinstance(read, list):
@@ -69,10 +73,12 @@ def decode(read: Any) -> Any:
     try:
         ((name, content),) = read.items()
         return _READ[name](content)
+    except _NotExact:
+        raise  # it names the inner value that is wrong
     except (LookupError, TypeError, ValueError, ArithmeticError) as error:
-        raise ValueError(
+        raise _NotExact(
             f"not an exact form of a value: {json.dumps(read)[:200]}. "
-            'Write a dict as {"map": {"a": 1}}'
+            'Write a dict as {"map": {"a": 1}}, even inside another value'
         ) from error
 
 

@@ -123,7 +123,7 @@ def _why_down(
 def _why_degraded(
     island: str, report: IslandReport, government: Government, reports: dict[str, CitizenReport]
 ) -> str | None:
-    ready, wanted = government.acclimated, report.progress.target.citizens
+    ready = government.acclimated
     # A replica behind a broken link is healthy, and an alarm names the link.
     if silent := [id for id in ready if id not in reports and id not in report.broken_links]:
         if len(silent) == 1 and silent[0] in report.dead_citizens:
@@ -137,8 +137,8 @@ def _why_degraded(
         return sentence(alarms[0].text.partition(". ")[0]) + more
     if report.lost_values:
         return f"It has lost {counted(report.lost_values, 'large value')}."
-    if len(ready) < wanted:
-        return f"Only {len(ready)} of {wanted} replicas are ready."
+    if why := why_too_small(report):
+        return why
     if report.is_embedded:  # its hosts start on demand or raise an alarm
         return None
     for name, summary in report.groups.items():
@@ -146,6 +146,13 @@ def _why_degraded(
             wanted_hosts = counted(group.wanted_hosts, "host")
             return f"Group {name!r} is running on {group.running_hosts} of {wanted_hosts}."
     return None
+
+
+def why_too_small(report: IslandReport) -> str | None:
+    """Say how many replicas are ready, if they are fewer than the target."""
+    government, wanted = report.progress.government, report.progress.target.citizens
+    ready = len(government.acclimated) if government else 0
+    return f"Only {ready} of {wanted} replicas are ready." if ready < wanted else None
 
 
 def degrading_alarms_in(island: str, report: IslandReport) -> list[Alarm]:

@@ -110,7 +110,8 @@ def check_shrinking(name: str, citizens: int, seats: int, settings: Settings) ->
     if citizens < min(settings.parliament_floor, seats):
         raise NotEnoughCitizens(
             f"island {name!r} cannot shrink to {citizens} citizens: it has {seats} voters, and "
-            f"always keeps at least {settings.parliament_floor} (parliament_floor)"
+            f"always keeps at least {settings.parliament_floor}. To allow fewer, pass "
+            "parliament_floor=1 to `launch` when you create the island"
         )
 
 

@@ -104,8 +104,9 @@ class IslandEvent:
       minute. While they continue, this interval doubles each time, up to one hour.
     - `page_action`: A user retried, cancelled or signaled a run, or retried dead messages, from the
       live page.
-    - `degraded`, `down`: The island has been in this health state for 10 s, or for 60 s if it is
-      growing.
+    - `degraded`, `down`: The island has been in this health state for 10 s, or for 60 s after a
+      planned change. While it only waits for new citizens, it reports its progress as `scaling`
+      events for ten minutes instead.
     - `healthy`: The island is healthy again after a failure or a change.
     """
 

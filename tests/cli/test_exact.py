@@ -101,6 +101,12 @@ def test_other_objects_are_no_exact_form(wrong: Any) -> None:
         decode(wrong)
 
 
+def test_the_error_names_the_inner_dict_that_is_wrong() -> None:
+    with pytest.raises(ValueError, match=r'a value: \{"b": 1\}\. .* even inside another'):
+        decode({"map": {"a": {"b": 1}}})
+    assert decode({"map": {"a": {"map": {"b": 1}}}}) == {"a": {"b": 1}}
+
+
 @pytest.mark.parametrize("plain", [{}, {"slot": 1}, {"a": 1, "b": 2}, {"date": "Monday"}])
 def test_the_error_for_a_plain_object_shows_how_to_write_a_dict(plain: Any) -> None:
     with pytest.raises(ValueError, match=r'Write a dict as \{"map": '):

@@ -91,7 +91,7 @@ def test_an_invalid_number_of_citizens(island: Island, citizens: Any) -> None:
 
 @pytest.mark.slow
 def test_a_parliament_below_its_floor(island: Island) -> None:
-    with pytest.raises(paxos_ray.NotEnoughCitizens, match="always keeps at least 3"):
+    with pytest.raises(paxos_ray.NotEnoughCitizens, match=r"at least 3.* to `launch`"):
         island.scale(2)
     assert island.status().population == 3
 

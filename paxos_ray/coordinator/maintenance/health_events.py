@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from paxos_ray.coordinator.health import Health, degrading_alarms_in, health_of
+from paxos_ray.coordinator.health import Health, degrading_alarms_in, health_of, why_too_small
 from paxos_ray.coordinator.relaying.event_recorder import EventRecorder
 from paxos_ray.durable.status import describe_latest_failure, status_of
 from paxos_ray.machines.actors.schema.answers import Summary
@@ -25,6 +25,9 @@ UNHEALTHY_AFTER_S = 10.0
 
 PLANNED_CHANGE_S = 60.0
 """Replaces `UNHEALTHY_AFTER_S` while an island is launching or scaling without any failure."""
+
+GROWING_S = 600.0
+"""How long an island that is adding citizens reports its progress instead of being degraded."""
 
 REJOIN_S = 60.0
 """How long a relay that was isolated may take to reach the voters that joined without it."""
@@ -185,9 +188,13 @@ class HealthEvents:
             return  # the survey only shows what this relay can reach
         else:
             is_planned = {event.severity for event in causes} == {"info"}
-            is_due = now - self._health[1] >= (
-                PLANNED_CHANGE_S if is_planned else UNHEALTHY_AFTER_S
-            )
+            waited_s, underway = now - self._health[1], report.progress.underway
+            is_due = waited_s >= (PLANNED_CHANGE_S if is_planned else UNHEALTHY_AFTER_S)
+            is_growing = is_planned and underway and reason == why_too_small(report)
+            if is_due and is_growing and waited_s < GROWING_S:
+                text = f"The island is still growing: {'; '.join(underway)}."
+                self._events.record("scaling", "info", text, id=f"growing {wall_time // 60:.0f}")
+                return
         if is_due:
             self._events.record(health, _SEVERITIES[health], f"The island is {health}. {reason}")
         elif health == "healthy" or now - self._health[1] < UNHEALTHY_AFTER_S:

@@ -3,6 +3,7 @@
 import asyncio
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from ray.exceptions import RayError
@@ -12,7 +13,7 @@ from paxos_ray.coordinator.membership.joining import Joining
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.transport.rpc import pack_answer
-from paxos_ray.wire.reports import Identity, InstallProgress, Introduction
+from paxos_ray.wire.reports import Identity, InstallProgress, Introduction, Node
 from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import NO_SECRET
 from tests.coordinator.fake_citizens import AWAY, INTRODUCTION, FakeKill, Silent
@@ -29,6 +30,7 @@ def ray(monkeypatch: pytest.MonkeyPatch) -> None:
 def joining_of(router: Router) -> Joining:
     """Return a `Joining` for an island on one node."""
     nodes: Any = SimpleNamespace(here="here", eligible=["here"], for_citizen=lambda *_: None)
+    nodes.all = []
     return Joining(router, lambda: TargetSize(1, 3), nodes)
 
 
@@ -202,6 +204,23 @@ def test_a_new_citizen_is_waited_for_while_it_may_still_install_the_snapshot(
         router.close()
 
     joining: Any = None
+    asyncio.run(run())
+
+
+def test_a_slow_launch_blames_no_resource_while_a_node_has_room(monkeypatch) -> None:
+    monkeypatch.setattr(joining_module, "SLOW_LAUNCH_S", 0.01)
+
+    async def run() -> None:
+        router = Router("island", Settings())
+        joining, cpus = joining_of(router), {"CPU": 4.0}
+        joining._nodes.all = [Node("here", "10.0.0.1", "", 4.0, resources=cpus, free=cpus)]
+        handle = Silent()
+        handle.introduce = SimpleNamespace(remote=lambda *_: asyncio.Event().wait())
+        router.stop = AsyncMock()
+        assert await joining._await_launch(Member("b", handle)) is None
+        assert joining.errors == ["b has not started after 0.03 s"]
+        router.close()
+
     asyncio.run(run())
 
 
