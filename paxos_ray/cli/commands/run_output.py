@@ -6,6 +6,7 @@ The summary of a run's steps by name serves both `runs show` and the live page.
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
+from itertools import pairwise
 from operator import itemgetter
 from sys import maxsize
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -182,12 +183,19 @@ def in_order(history: RunHistory) -> list[RunStep | RunEvent]:
     """Sort steps and events by start time.
 
     Within a millisecond, a step comes after the events that may have caused it, and a wait comes
-    after the steps.
+    after the steps. The replay that is part of a retry is omitted, because it lost nothing.
     """
+    attempts = (attempt for step in history.steps for attempt in step.attempts)
+    losses = {attempt.ended for attempt in attempts if attempt.state == "lost"}
+    events = history.events[:1] + [
+        event
+        for last, event in pairwise(history.events)
+        if (last.kind, event.kind) != ("retry", "resume") or event.time in losses
+    ]
     timed: list[tuple[tuple[datetime, int], RunStep | RunEvent]] = [
         ((step.attempts[0].began, 1), step) for step in history.steps
     ]
-    timed += [((each.since, 2) if each.since else (each.time, 0), each) for each in history.events]
+    timed += [((each.since, 2) if each.since else (each.time, 0), each) for each in events]
     return [each for _, each in sorted(timed, key=itemgetter(0))]
 
 

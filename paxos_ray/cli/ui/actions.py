@@ -23,6 +23,7 @@ import typer
 import paxos_ray
 from paxos_ray.cli import cluster, folders, gateways, secret
 from paxos_ray.cli.commands import interventions
+from paxos_ray.cli.commands.run_output import family_of
 from paxos_ray.cli.commands.targets import KeyType, type_of, within
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import TIMEOUT_S
@@ -65,10 +66,14 @@ class Dialog:
 
 
 class Outcome(NamedTuple):
-    """The result of an action: a message for the user, and whether anything may have changed."""
+    """The result of an action: a message for the user, and whether anything may have changed.
+
+    If `is_partial`, the action did less than its description says, so its event adds the message.
+    """
 
     message: str
     has_effect: bool = True
+    is_partial: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -246,9 +251,17 @@ class _Cancel(_RunAction):
 
     @override
     def perform(self, island: Island) -> Outcome:
-        was_open = self._handle(island).cancel(force=bool(self.force), children=bool(self.children))
+        run = self._handle(island)
+        if run.cancel(force=bool(self.force), children=bool(self.children)):
+            return Outcome("Cancellation requested.")
         # Cancelling an ended run still reaches its children and stops its handler's retries.
-        return Outcome("Cancellation requested." if was_open else "The run had already ended.")
+        if self.children and family_of(run, is_whole=False).total:
+            remark = "The run had already ended, so only its open descendants are affected."
+        elif run.status(timeout_s=TIMEOUT_S).state == "failed":
+            remark = "The run had already failed, so this only keeps a handler from retrying it."
+        else:
+            return Outcome("The run had already ended, so nothing changed.", has_effect=False)
+        return Outcome(remark, is_partial=True)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -443,6 +456,8 @@ def _perform(action: Action, island: Island) -> dict[str, Any]:
         if _is_uncertain(error):
             record(f"{text} The island did not confirm it.", uuid.uuid4().hex)
         raise
+    if outcome.is_partial:
+        text += f" {outcome.message}"
     if outcome.has_effect and not record(text, action.request_id or uuid.uuid4().hex):
         warnings.append("The action succeeded, but its event could not be recorded.")
     if folders.lacks_program(action.island):

@@ -139,7 +139,7 @@ def actor_sheet(request: Request, parameter: str) -> Sheet:
         run = run_link(request.name, found.key, found.run_id)
         note = "Calls and messages wait until it ends. The state shown is from before it started."
         tables.insert(0, Table("Occupied by a run", ["Run"], [[run]], "", note))
-    return Sheet(texts.plain(texts.key_text(found.key)), "durable actor", facts, tables)
+    return Sheet(texts.key_label(found.key), "durable actor", facts, tables)
 
 
 def collection_sheet(request: Request, parameter: str, name: str) -> Sheet:
@@ -159,7 +159,7 @@ def collection_sheet(request: Request, parameter: str, name: str) -> Sheet:
         next=texts.to_parameter(key_parameter(shown[-1])) if len(items) > PAGE_ROWS else None,
     )
     facts = {"Items": f"{found.length:,}", "Size": texts.count(found.size_bytes, "byte")}
-    title = texts.plain(f"{texts.key_text(key)}: {name}")
+    title = f"{texts.key_label(key)}: {texts.plain(name)}"
     return Sheet(title, f"durable {found.kind}", facts, [table])
 
 

@@ -28,7 +28,7 @@ from paxos_ray.cli.ui.monitor import KnownState, Monitor, SlowResponse
 from paxos_ray.cli.ui.picture import nodes_of
 from paxos_ray.cli.ui.server import Endpoints
 from paxos_ray.cli.ui.sheets import Sheet
-from paxos_ray.cli.ui.texts import count, from_parameter
+from paxos_ray.cli.ui.texts import count, from_parameter, name_text
 
 if TYPE_CHECKING:
     from paxos_ray import ArchiveStatus, Island, IslandStatus
@@ -117,12 +117,14 @@ class _Live:
         wanted = from_parameter(object)
         statuses = viewer.statuses()
         groups = {each.name: each for each in statuses if each.runs or each.name == wanted}
-        name = wanted if wanted in groups else next(iter(groups), "")
+        if wanted and wanted not in groups:
+            raise LookupError(f"there is no group named {texts.literal(wanted, 200)}")
+        name = wanted or next(iter(groups), "")
         request = objects.Request(viewer, name, "actors", "", "", choice, typed, known.is_stopped)
         tables = actors.tables_of_runs(request, groups[name], int(before)) if groups else []
         return {
             "groups": [
-                (texts.to_parameter(each.name), texts.plain(each.name), sum(each.runs.values()))
+                (texts.to_parameter(each.name), name_text(each.name), sum(each.runs.values()))
                 for each in groups.values()
             ],
             "group": texts.to_parameter(name),
@@ -170,7 +172,7 @@ class _Live:
         return {
             "sheet": asdict(sheet),
             "commands": None if self._allow_actions else _commands(sheet, target),
-            "parent": None if key is None else texts.plain(name),
+            "parent": None if key is None else name_text(name),
             "island": _heading(from_parameter(island), known),
         }
 
@@ -317,6 +319,7 @@ def _overview(name: str, known: KnownState, most_events: int | None) -> dict[str
         overview["archive"] = archive_age(status.archive, known.is_stopped)._asdict()
     return {
         **overview,
+        "failed_runs": sum(group.runs.get("failed", 0) for group in status.actors),
         "safety": _safety(heading["health"], status, known, now)._asdict(),
         "nodes": [asdict(node) for node in nodes_of(status, known.events, incidents, now)],
         "alarms": [] if known.error else [texts.plain(line) for line in status.alarms],

@@ -2,9 +2,10 @@
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import paxos_ray
@@ -17,7 +18,7 @@ from paxos_ray.cli.ui.texts import state_text
 from paxos_ray.island.viewer import RunFilter, Sample, Viewer, recent_samples
 
 if TYPE_CHECKING:
-    from paxos_ray import Island, IslandEvent, IslandStatus
+    from paxos_ray import ActorsStatus, Island, IslandEvent, IslandStatus
 
 POLL_INTERVAL_S = 0.5
 """The minimum time between polls, regardless of how many browsers show the island."""
@@ -56,17 +57,20 @@ def _card(viewer: Viewer, status: IslandStatus) -> dict[str, Any] | None:
     ]
     if not counts:
         return None
-    rows = [row for state in _LISTED for row in _latest_rows(viewer, status, state)]
+    latest = partial(_latest_rows, viewer, status.actors, is_stopped=is_stopped)
+    rows = [row for state in _LISTED for row in latest(state)]
     for state in _ALL_STATES[len(_LISTED) :] if all_states else ():
         if len(rows) < _ROWS_PER_STATE:
-            rows += _latest_rows(viewer, status, state)[: _ROWS_PER_STATE - len(rows)]
+            rows += latest(state)[: _ROWS_PER_STATE - len(rows)]
     columns = ["Run", "Group", "Actor", *PROGRESS_COLUMNS]
     table = Table("Runs", columns, rows, "No running or failed runs.")
     return {"table": asdict(table), "counts": counts, "read_at": read_at}
 
 
-def _latest_rows(viewer: Viewer, status: IslandStatus, state: str) -> list[list[Cell]]:
-    names = [group.name for group in status.actors if state in group.runs]
+def _latest_rows(
+    viewer: Viewer, groups: Sequence[ActorsStatus], state: str, is_stopped: bool = False
+) -> list[list[Cell]]:
+    names = [group.name for group in groups if state in group.runs]
     if state == "failed":
         found = [
             (name, run) for name in names for run in viewer.latest_failures(name, _ROWS_PER_STATE)
@@ -81,7 +85,7 @@ def _latest_rows(viewer: Viewer, status: IslandStatus, state: str) -> list[list[
             run_link(name, run.key, run.id),
             link(name, object=name),
             actor_link(name, run.key),
-            *progress_cells(run, has_stopped(status)),
+            *progress_cells(run, is_stopped),
         ]
         for name, run in found[:_ROWS_PER_STATE]
     ]

@@ -4,6 +4,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict
+from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from paxos_ray.cli.ui import texts
@@ -170,7 +171,7 @@ class Request(NamedTuple):
     def sheet(self, facts: dict[str, str], *tables: Table) -> Sheet:
         """Build the object's sheet from facts and tables."""
         kind = _KIND_NAMES.get(self.kind, self.kind)
-        return Sheet(texts.plain(self.name), kind, facts, list(tables))
+        return Sheet(texts.name_text(self.name), kind, facts, list(tables))
 
 
 def entry_sheet(request: Request, key: str) -> Sheet:
@@ -185,7 +186,7 @@ def entry_sheet(request: Request, key: str) -> Sheet:
         "Expires": f"with session {_session(owner)}" if owner else ends,
     }
     cell = {"code": texts.literal(value, _VALUE_LENGTH), "whole": True}
-    return Sheet(texts.plain(key), "map key", facts, [Table("Value", [], [[cell]], "")])
+    return Sheet(texts.name_text(key), "map key", facts, [Table("Value", [], [[cell]], "")])
 
 
 def _map(request: Request) -> Sheet:
@@ -286,6 +287,7 @@ def _rate_limiter(request: Request) -> Sheet:
     ends: list[list[Cell]] = [
         ["all keys" if key is None else code(key), f"{end:%F %T} UTC" if end else "unknown"]
         for key, end in pauses
+        if end is None or end > datetime.now(UTC)  # an idle limiter keeps pauses that have ended
     ]
     requests = [
         [str(ticket), _quota_key(key), _amount(amount), _session(session)]
@@ -294,7 +296,7 @@ def _rate_limiter(request: Request) -> Sheet:
     return request.sheet(
         {"Rate": _rate(limit), "Waiting": _how_many(waiters)},
         *([first_rows("Paused", ["Key", "Until"], ends, "")] if ends else []),
-        first_rows("Usage", ["Key", "Used", "Requested"], quotas, "No recent grants."),
+        first_rows("Usage", ["Key", "Used", "Waiting"], quotas, "No recent grants."),
         first_rows(
             "Waiting for quota", ["Ticket", "Key", "Amount", "Session"], requests, "No waiters."
         ),

@@ -132,7 +132,7 @@ def _attributes(run: RunStatus) -> dict[str, Cell]:
     """Return cells for the `_ATTRIBUTES` that are set on a run."""
     cells: dict[str, Cell] = {}
     if run.tenant is not None:
-        cells["Tenant"] = texts.plain(run.tenant)
+        cells["Tenant"] = texts.name_text(run.tenant)
     if run.priority:
         cells["Priority"] = str(run.priority)
     if run.tags:
@@ -173,11 +173,13 @@ class RunSheets:
         }
         if run.version:
             facts["Version"] = version_text(run)
+        if not run.has_ended:
+            facts |= _pending(*request.viewer.pending(request.name, run.key, id))
         start = int(request.start or 0)
         page = timeline.page_of(journal.rows, request.choice, request.search, start, now)
         family = request.viewer.family(request.name, run.key, id, PAGE_ROWS)
         tables = [*journal.tables, *family_tables(family, request.is_stopped)]
-        return Sheet(texts.plain(id), "run", facts, tables, page, _offers(run))
+        return Sheet(texts.name_text(id), "run", facts, tables, page, _offers(run))
 
     def _journal(self, request: Request, key: ActorKey, id: str) -> _Journal:
         viewer, group, last = request.viewer, request.name, self._last
@@ -193,6 +195,13 @@ class RunSheets:
         tables = [_outcome(group, history, is_stopped), _totals(history.steps, is_stopped)]
         self._last = last = _Journal(source, time.monotonic(), history.status, rows, tables)
         return last
+
+
+def _pending(is_cancelled: bool, signals: int) -> dict[str, str]:
+    parts = ["cancellation"] if is_cancelled else []
+    if signals:
+        parts.append(texts.count(signals, "signal"))
+    return {"Pending": ", ".join(parts)} if parts else {}
 
 
 def _offers(run: RunStatus) -> list[Offer]:

@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 
 from paxos_ray.cli.commands.targets import KEY_CLASSES, ActorKey, KeyType, type_of
 from paxos_ray.cli.ui import texts
-from paxos_ray.cli.ui.texts import key_text
 from paxos_ray.machines.values.reprs import last_exception
 
 PAGE_ROWS = 50
 TRACEBACK_LENGTH = 8_000
+_LINK_LENGTH = 200
 
 MAX_PARAMETER_LENGTH = 2_000
 """Longer names and keys are not linked, because the server limits URL length."""
@@ -117,10 +117,14 @@ def error(traceback: str) -> Cell:
 
 def link(text: str, **parameters: str) -> Cell:
     """Return a cell that links a user-defined name or key to the view for `parameters`."""
+    return _link(texts.name_text(text, _LINK_LENGTH), **parameters)
+
+
+def _link(text: str, /, **parameters: str) -> Cell:
     if any(len(value) > MAX_PARAMETER_LENGTH for value in parameters.values()):
-        return texts.plain(text, 200)
+        return text
     encoded = {name: texts.to_parameter(value) for name, value in parameters.items()}
-    return {"text": texts.plain(text, 200), "link": encoded}
+    return {"text": text, "link": encoded}
 
 
 def first_rows(
@@ -133,7 +137,7 @@ def first_rows(
 
 def actor_link(group: str, key: ActorKey) -> Cell:
     """Return a cell that links to an actor's sheet."""
-    return link(key_text(key), object=group, key=key_parameter(key))
+    return _link(texts.key_label(key, _LINK_LENGTH), object=group, key=key_parameter(key))
 
 
 def run_link(group: str, key: ActorKey, id: str) -> Cell:

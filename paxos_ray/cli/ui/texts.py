@@ -36,6 +36,8 @@ _BRACKETS: dict[type, Sequence[str]] = {
 _HIDDEN = re.compile("[\0-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
 """Matches control characters, bidirectional controls and lone surrogates."""
 
+_UNCLEAR = re.compile(r"""^$|^[ '"]| $|  |\\""")
+
 _LIKE_ANOTHER_KEY = re.compile(r"-?[0-9]+|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|['\"].*")
 
 
@@ -60,6 +62,19 @@ def key_in(text: str) -> str | int | UUID:
 def plain(text: str, length: int = CELL_LENGTH) -> str:
     """Format a name or key, escaping invisible characters."""
     return _HIDDEN.sub(lambda match: ascii(match[0])[1:-1], _joined([text], length))
+
+
+def name_text(name: str, length: int = CELL_LENGTH) -> str:
+    """Like `plain`, but quotes a name that would look like another one or like nothing."""
+    visible = _HIDDEN.sub("?", name[:length])
+    is_clear = visible.isprintable() and not _UNCLEAR.search(visible)
+    return plain(name, length) if is_clear else literal(name, length)
+
+
+def key_label(key: str | int | UUID, length: int = CELL_LENGTH) -> str:
+    """Format an actor key for the page. See `key_text` and `name_text`."""
+    text = key_text(key)
+    return name_text(text, length) if text == key else plain(text, length)
 
 
 def lines(text: str, length: int) -> str:

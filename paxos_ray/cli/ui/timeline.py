@@ -36,8 +36,8 @@ _MAX_BARS = 20  # per row
 _TONES = "bad", "warning", "accent", "good", "neutral"  # the most urgent first
 _STEP_TONES = {"failed": "bad", "running": "accent", "waiting": "accent", "cancelled": "neutral"}
 _REPLAY = (
-    "A host replayed the journal, for example after a crash, a deployment or a retry. Only steps "
-    "without an outcome were restarted."
+    "A host replayed the journal, for example after a crash or a deployment. Only steps without an "
+    "outcome were restarted."
 )
 
 

@@ -153,7 +153,7 @@ def test_the_commands_and_the_page_say_that_output_was_dropped(
     assert "skips offsets 1 to 3" in caplog.text
     assert "5 outputs (the oldest 3 were dropped)" in program("runs", "show", *names).out
     assert json.loads(program("runs", "show", *names, "--json").out)["dropped_outputs"] == 3
-    assert "the oldest 3" in _outcome("tickers", run.history()).rows[0]
+    assert "the oldest 3" in _outcome("tickers", run.history(), is_stopped=False).rows[0]
 
 
 def test_a_failed_run_is_retried(shop: Any, command: Any) -> None:

@@ -53,6 +53,10 @@ def press(browser: Any, *keys: str) -> None:
     actions(browser).send_keys(*keys).perform()
 
 
+def has_focus(browser: Any, selector: str) -> bool:
+    return browser.execute_script("return document.activeElement.matches(arguments[0])", selector)
+
+
 def save_picture(browser: Any, path: Path) -> None:
     """Save a screenshot for the docs. With 256 colours, it takes a third of the space."""
     from PIL import Image  # of the extra `docs`

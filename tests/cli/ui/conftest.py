@@ -64,15 +64,21 @@ def browser(chromium: Any) -> Iterator[Any]:
 
 
 @pytest.fixture
-def shop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+def patient_page(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The page waits for a slow island. Otherwise it may show what was known before, or a notice
+    that moves whatever the test is about to click."""
+    for limit in ("PATIENCE_S", "LATE_S"):
+        monkeypatch.setattr(monitor, limit, SOON_S)
+
+
+@pytest.fixture
+def shop(monkeypatch: pytest.MonkeyPatch, patient_page: None) -> Iterator[Any]:
     monkeypatch.setattr(made_up, "NOW", time.time())  # it may have been imported long ago
     samples = [
         monitor.Sample(made_up.NOW - 60 + second, 100.0 + second, 5.0, 0.001, 0.004, 1)
         for second in range(60)
     ]
     monkeypatch.setattr(monitor, "POLL_INTERVAL_S", 0.0)
-    for limit in ("PATIENCE_S", "LATE_S"):  # or a page may show what was known before
-        monkeypatch.setattr(monitor, limit, SOON_S)
     monkeypatch.setattr(monitor, "recent_samples", lambda _, since, **__: (*samples,) * (not since))
     with testing.island("shop") as island:
         events = made_up.failover()

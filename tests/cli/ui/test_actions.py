@@ -18,12 +18,12 @@ from paxos_ray.cli.ui.actions import command_line
 from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.server import PageServer
 from tests.cli.refunds import reaches
-from tests.cli.ui.browsing import Keys, press, save_picture, set_screen, text_of, until
+from tests.cli.ui.browsing import Keys, has_focus, press, save_picture, set_screen, text_of, until
 from tests.shown import ROOT
 from tests.support import soon
 from tests.support.soon import SOON_S
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_page")]
 
 TARGET = {"island": "shop", "object": "orders", "key": "text:ann", "run": "order-17"}
 
@@ -237,6 +237,52 @@ def test_a_read_only_page_copies_a_working_command(embedded, browser, program):
     assert result.code == 0, result.err
     reaches(run, "completed")
     assert embedded.counter("reserved").value() == 1
+
+
+def test_requests_are_pending_while_no_program_runs(embedded, browser, tmp_path, request):
+    start(embedded, "approve", "waiting")
+    embedded.shutdown()
+    with user_of(browser, embedded) as user:
+        user.open("view=runs&key=text:ann&run=order-17")
+        user.sees("No program", ".freshness")
+        user.click("Send signal…")
+        user.find("//input[@name='value']").send_keys('"yes"', Keys.ENTER)
+        user.sees("Sent the signal")
+        user.click("Close")
+        user.click("Cancel run…")
+        user.sees("Equivalent command")
+        press(browser, Keys.ENTER)
+        user.sees("Cancellation requested")
+        user.sees("cancellation, 1 signal", ".facts")
+        island = paxos_ray.embed("shop", storage=tmp_path)
+        request.addfinalizer(island.shutdown)
+        deploy(island)
+        user.sees("Took", ".facts")
+        assert "Pending" not in text_of(browser, ".facts")
+        press(browser, Keys.ENTER)  # closes the dialog, whose button is gone
+        until(browser, lambda: has_focus(browser, ".trail"))
+
+
+def test_cancelling_an_ended_run_is_recorded_only_if_it_matters(embedded, act):
+    run = start(embedded, "approve", "waiting")
+    run.cancel()
+    reaches(run, "cancelled")
+    assert "nothing changed" in act("cancel", children="on")["message"]
+    assert recorded(embedded) == []
+    start(embedded, "place", "failed", id="declined")
+    act("cancel", run="declined")
+    (event,) = recorded(embedded)
+    assert "had already failed" in event
+
+
+def test_the_replay_of_a_retry_is_not_a_problem(embedded):
+    run = start(embedded, "place", "failed")
+    embedded.counter("funds").increment()
+    run.retry()
+    reaches(run, "completed")
+    assert "resume" in [event.kind for event in run.history().events]
+    sheet = live_endpoints(folders.islands)["sheet"](**TARGET, choice="problems")["sheet"]
+    assert sorted(row["name"] for row in sheet["timeline"]["rows"]) == ["charge", "retried"]
 
 
 def test_a_repeated_request_sends_one_signal_and_records_no_user_data(embedded, act):

@@ -63,6 +63,7 @@ def customers(island: paxos_ray.Island) -> Iterator[list[int]]:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("patient_page")
 def test_the_page_tells_how_a_leader_and_a_host_died(
     name: str, browser: Any, request: pytest.FixtureRequest
 ) -> None:
@@ -78,7 +79,7 @@ def test_the_page_tells_how_a_leader_and_a_host_died(
     server = PageServer("index.html", live_endpoints(paxos_ray.islands))
     with server.in_background(), customers(island) as acknowledged:
         browser.get(f"{server.url}#island={island.name}")
-        sees("Nothing has failed", ".recap")
+        sees("no new incident", ".recap")
         sees(r"Writes\s+[1-9].*Reads\s+[1-9]", ".activity")
         time.sleep(calm_s)
         before = island.status()

@@ -10,7 +10,7 @@ import paxos_ray
 from paxos_ray.cli.ui import monitor
 from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.server import PageServer
-from tests.cli.ui.browsing import LIMIT_S, Keys, ask, press, set_screen, text_of, until
+from tests.cli.ui.browsing import LIMIT_S, Keys, ask, has_focus, press, set_screen, text_of, until
 
 MARKUP = "<img src=x onerror=alert(1)>"
 
@@ -90,6 +90,42 @@ def follow(browser: Any, link: str) -> None:
         if browser.execute_script("return document.activeElement.textContent") == link:
             return press(browser, Keys.ENTER)
     pytest.fail(f"the keyboard does not reach {link}")
+
+
+@pytest.mark.slow
+def test_keys_that_look_alike_differ_and_open(shop: Any, server: PageServer, browser: Any) -> None:
+    labels = {"": "''", " a": "' a'", "' a'": "\"' a'\"", "a  b": "'a  b'", "a b": "a b"}
+    for number, key in enumerate(labels):
+        shop.map("stock").put(key, f"value {number}")
+    for number, label in enumerate(labels.values()):
+        browser.get(f"{server.url}#island=shop&view=objects&object=stock")
+        until(browser, lambda: text_of(browser, "td a").split("\n") == [*labels.values()])
+        browser.find_elements("css selector", "td a")[number].click()
+        until(browser, lambda: text_of(browser, "td") == f"'value {number}'")  # noqa: B023
+        assert text_of(browser, ".trail h2") == label
+
+
+@pytest.mark.slow
+def test_a_list_is_skipped_and_paged_by_keyboard(
+    shop: Any, server: PageServer, browser: Any
+) -> None:
+    def starts_at(number: int) -> None:
+        until(browser, lambda: text_of(browser, "tr:first-child td a") == f"rope {number:03}")
+
+    for number in range(101):
+        shop.map("stock").put(f"rope {number:03}", number)
+    browser.get(f"{server.url}#island=shop&view=objects&object=stock")
+    starts_at(0)
+    press(browser, "/", Keys.TAB, Keys.ENTER, Keys.TAB, Keys.ENTER)
+    starts_at(50)
+    press(browser, Keys.ENTER)
+    starts_at(100)
+    assert has_focus(browser, ".pages")  # the link to the next page is gone
+    press(browser, Keys.TAB, Keys.TAB, Keys.ENTER)
+    starts_at(50)
+    assert has_focus(browser, "[data-key='Previous page']")
+    press(browser, Keys.ENTER)
+    starts_at(0)
 
 
 @pytest.mark.slow

@@ -1,6 +1,7 @@
 """The endpoints for objects and durable actors, on an island in this process."""
 
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
@@ -136,6 +137,7 @@ def test_a_rate_limiter_shows_its_usage_and_waiters(shop: Any, page: Page) -> No
     shop.rate_limiter("llm", 9_000, period_s=60).acquire(8_000, key="ann")
     shop._client.write(("llm", "rate_limiter.acquire", (2_000, "ann"))).result()
     assert page.sheet("llm")["Rate"] == "9,000 per 60 s"
+    assert page.sheet("llm")["Usage"]["columns"] == ["Key", "Used", "Waiting"]
     assert page.rows("llm", "Usage") == [["'ann'", "8,000", "2,000"]]
     assert page.rows("llm", "Waiting for quota")[0][:3] == ["2", "'ann'", "2,000"]
 
@@ -147,6 +149,14 @@ def test_a_rate_limiter_shows_each_quota_and_its_pauses(shop: Any, page: Page) -
     assert page.sheet("llm")["Rate"] == "requests: 5 per 1 s, tokens: 9,000 per 60 s"
     assert page.rows("llm", "Usage")[0][:2] == ["0", "requests: 0, tokens: 8,000"]
     assert page.rows("llm", "Paused") == [["all keys", f"{llm.pauses()[0][1]:%F %T} UTC"]]
+
+
+def test_a_pause_that_has_ended_is_hidden(shop: Any, page: Page, monkeypatch: Any) -> None:
+    llm = shop.rate_limiter("llm", 5, period_s=1)
+    llm.pause(3_600)
+    ((_, end),) = llm.pauses()
+    monkeypatch.setattr("paxos_ray.cli.ui.objects.datetime", SimpleNamespace(now=lambda _: end))
+    assert "Paused" not in page.sheet("llm")
 
 
 @pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")

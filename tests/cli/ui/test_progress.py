@@ -91,6 +91,16 @@ def test_a_replica_that_hangs_does_not_hold_up_the_overview(shop, groups, monkey
 
 
 @pytest.mark.slow
+def test_no_card_denies_that_runs_have_failed(shop, groups, endpoints, browser):
+    shop.events = lambda **_: []
+    for key in range(3):
+        reaches(groups[1][key].score.start("bad"), "failed")
+    with PageServer("index.html", endpoints).in_background() as server:
+        browser.get(f"{server.url}#island=shop")
+        until(browser, lambda: "3 runs have failed. The island" in text_of(browser, ".recap"))
+
+
+@pytest.mark.slow
 def test_a_user_finds_the_bad_file_on_a_phone(groups, endpoints, browser):
     run = start(groups[0], ["a.txt", f"bad {HOSTILE}", "slow"], HOSTILE)
     soon.until(lambda: [each.state for each in run.steps()] == ["completed", "failed", "running"])

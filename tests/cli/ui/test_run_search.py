@@ -11,7 +11,7 @@ from paxos_ray.cli.ui.server import PageServer
 from paxos_ray.island.viewer import Viewer
 from paxos_ray.machines.actors.runs import search
 from tests.cli.refunds import Refund, reaches
-from tests.cli.ui.browsing import save_picture, set_screen, text_of, until
+from tests.cli.ui.browsing import press, save_picture, set_screen, text_of, until
 from tests.cli.ui.endpoints import Page
 from tests.shown import ROOT
 
@@ -113,6 +113,40 @@ def test_runs_are_searched_in_a_browser(shop: Any, refunds: Any, browser: Any) -
         until(browser, lambda: "No run matches" in text_of(browser))
         field("since").send_keys("monday", ENTER)
         until(browser, lambda: "since must be a date or a time" in text_of(browser))
+
+
+@pytest.mark.slow
+def test_the_fields_the_url_and_the_list_agree(shop: Any, refunds: Any, browser: Any) -> None:
+    def agrees(tenant: str, *ids: str) -> None:
+        def seen() -> tuple[object, ...]:
+            script = """return [
+                new URLSearchParams(location.hash.slice(1)).get("tenant") ?? "",
+                document.querySelector("[name=tenant]")?.value,
+            ]"""
+            listed = text_of(browser, "[data-key=Runs] td:first-child").split()
+            return *browser.execute_script(script), *listed
+
+        until(browser, lambda: seen() == (tenant, tenant, *ids))
+
+    reaches(refunds["e"].grant.options(run_id="r4", tenant="eu/ann").start(1), "completed")
+    server = PageServer("index.html", live_endpoints(lambda: ["shop"], lambda _: shop))
+    with server.in_background():
+        browser.get(f"{server.url}#island=shop&view=runs")
+        agrees("", "r4", "r3", "r2", "r1", "r0")
+        assert "object=refunds" in browser.current_url
+        shop.actors("credits", Refund, hosts=1)["ann"].grant(1)  # now the first group
+        browser.find_element("name", "tenant").send_keys("eu/ann")
+        agrees("eu/ann", "r4")
+        browser.back()  # while the field has the focus
+        agrees("", "r4", "r3", "r2", "r1", "r0")
+        press(browser, "acme")
+        # Like a tap on a phone, this does not take the focus from the field.
+        browser.execute_script("document.querySelector('a[data-key=waiting]').click()")
+        agrees("acme", "r2")
+        browser.refresh()
+        agrees("acme", "r2")
+        browser.get(f"{server.url}#island=shop&view=runs&object=retired")
+        until(browser, lambda: "no group named 'retired'" in text_of(browser))
 
 
 @pytest.mark.slow

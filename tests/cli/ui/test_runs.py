@@ -34,7 +34,7 @@ def row(number: int, state: str, began_ms: int, ended_ms: int) -> Row:
 
 
 @pytest.fixture
-def shop() -> Iterator[testing.LocalIsland]:
+def shop(patient_page: None) -> Iterator[testing.LocalIsland]:
     with testing.island("shop") as island:
         yield island
     outside.end_test()

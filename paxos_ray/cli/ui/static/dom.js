@@ -40,6 +40,18 @@ export function update(parent, ...children) {
   });
 }
 
+/** Return a function that refocuses the focused element, or its nearest remaining container. */
+export function rememberFocus() {
+  const path = [];
+  for (let each = document.activeElement; each; each = each.parentElement?.closest("[tabindex]")) {
+    path.push(each);
+  }
+  return () => {
+    if (document.activeElement !== document.body) return;
+    path.find((each) => each.isConnected)?.focus({ preventScroll: true });
+  };
+}
+
 function isPresent(value) {
   return value !== null && value !== undefined && value !== false;
 }

@@ -1,7 +1,7 @@
 // The dialog that confirms an action. It is outside `main`, so refreshes do not disturb its inputs.
 
 import { ask, Disconnected, post } from "../api.js";
-import { html, update } from "../dom.js";
+import { html, rememberFocus, update } from "../dom.js";
 import { commandBox } from "./command.js";
 import { notice, prose } from "./symbols.js";
 
@@ -29,13 +29,16 @@ class ActionDialog {
 
   async open() {
     const element = this.#element;
+    const restoreFocus = rememberFocus(); // the action may remove the button that offered it
     const closeIfIdle = () => this.#isSending || element.close();
     addEventListener("hashchange", closeIfIdle);
     element.onclose = () => {
       if (this.#isSending) return element.showModal(); // the user must see the outcome
       removeEventListener("hashchange", closeIfIdle);
       element.remove();
+      restoreFocus();
     };
+    element.onkeydown = (event) => this.#onKey(event);
     document.body.append(element);
     this.#draw();
     element.showModal();
@@ -43,7 +46,11 @@ class ActionDialog {
       this.#content = await ask("dialog", this.#target);
       for (const { name, value } of this.#content.inputs) this.#values[name] = value;
       await this.#loadPreview();
-      element.querySelector("input[type=text][value=''], select")?.focus();
+      const first = ["input[type=text][value='']", "input", ".confirm", "select"];
+      first
+        .map((selector) => element.querySelector(selector))
+        .find(Boolean)
+        ?.focus();
     } catch (error) {
       this.#error = error.message;
       this.#draw();
@@ -73,6 +80,16 @@ class ActionDialog {
     if (number !== this.#previewNumber) return;
     this.#preview = preview;
     this.#draw();
+  }
+
+  async #onKey(event) {
+    if (event.key !== "Enter" || event.isComposing) return;
+    // Holding down the key that opened the dialog must not confirm it.
+    if (event.repeat) return event.preventDefault();
+    if (!event.target.matches("input")) return;
+    event.preventDefault();
+    await this.#loadPreview(); // the last preview may be of unfinished input
+    if (this.#element.open) this.#element.querySelector(".confirm")?.click();
   }
 
   async #confirm() {

@@ -5,14 +5,16 @@ import { html } from "../dom.js";
 import { sparkline } from "./chart.js";
 import { ago, clock, number } from "./format.js";
 import { RUNNING } from "./freshness.js";
-import { href, replaceRoute } from "./route.js";
+import { href } from "./route.js";
 import { healthBadge, prose } from "./symbols.js";
 
 export const islandsView = {
-  async load(route) {
-    const islands = await ask("islands");
-    if (islands.length === 1 && !route.view) replaceRoute({ island: islands[0].id });
-    return { islands };
+  async load() {
+    return { islands: await ask("islands") };
+  },
+
+  redirect({ islands }, route) {
+    return islands.length === 1 && !route.view && { island: islands[0].id };
   },
 
   draw({ islands }) {

@@ -1,8 +1,9 @@
 // The live page: fetches and renders the view selected by the URL once a second.
 //
-// A view has `load(route)`, which queries the server, and `draw(data, route, redraw)`.
+// A view has `load(route)`, which queries the server, and `draw(data, route, redraw)`. It may
+// also have `redirect(data, route)`, which returns a route to show instead.
 
-import { html, update } from "../dom.js";
+import { html, rememberFocus, update } from "../dom.js";
 import { eventsView } from "./events.js";
 import { clock } from "./format.js";
 import { freshnessOf, lapseNotice, withLapse } from "./freshness.js";
@@ -13,6 +14,7 @@ import { currentRoute, href } from "./route.js";
 import { HEALTH, healthBadge } from "./symbols.js";
 
 const REFRESH_INTERVAL_MS = 1000;
+const TYPING_DELAY_MS = 150;
 const TABS = { "": "Overview", runs: "Runs", objects: "Objects", events: "Events" };
 
 const main = document.getElementById("main");
@@ -45,6 +47,8 @@ async function refresh() {
       (error) => ({ error }),
     );
   if (request !== lastRequest) return;
+  const target = outcome.data && viewOf(route).redirect?.(outcome.data, route);
+  if (target && href(route) === href(currentRoute())) return location.replace(href(target));
   Object.assign(state, outcome);
   if (!state.paused && !document.hidden) timer = setTimeout(refresh, REFRESH_INTERVAL_MS);
   draw();
@@ -63,6 +67,14 @@ function navigate(event) {
   refresh();
 }
 
+function loadAfterTyping() {
+  state.route = currentRoute();
+  lastRequest += 1; // a response to the previous text is obsolete
+  clearTimeout(timer);
+  timer = setTimeout(refresh, TYPING_DELAY_MS);
+  draw();
+}
+
 function togglePause() {
   state.paused = !state.paused;
   clearTimeout(timer);
@@ -78,6 +90,7 @@ function draw() {
   const island = data?.island;
   const title = island?.name ?? route.island ?? "Islands";
   const health = HEALTH[lapse ?? island?.health];
+  const restoreFocus = rememberFocus();
   drawnLapse = lapse;
   document.title = [title, health?.word, "paxos_ray"].filter(Boolean).join(" · ");
   update(document.getElementById("bar"), bar(freshness));
@@ -106,9 +119,11 @@ function draw() {
       data ? viewOf(route).draw(data, route, draw) : !error && html("p", {}, "Loading…"),
     ),
   );
-  // After Back, a field must show the search from the URL, not the most recently typed text.
-  for (const field of main.querySelectorAll("input:not(:focus)"))
-    field.value = route[field.name] ?? "";
+  restoreFocus();
+  for (const field of main.querySelectorAll("input")) {
+    const text = route[field.name] ?? "";
+    if (field.value !== text) field.value = text;
+  }
 }
 
 function bar({ lapse, time }) {
@@ -137,6 +152,7 @@ function tabs({ island, view: shown = "" }) {
 }
 
 addEventListener("hashchange", navigate);
+addEventListener("typed", loadAfterTyping);
 addEventListener("acted", refresh);
 document.addEventListener("visibilitychange", () => {
   draw();
@@ -145,8 +161,8 @@ document.addEventListener("visibilitychange", () => {
 // A request that hangs never leads to a redraw.
 setInterval(() => freshnessOf(state).lapse === drawnLapse || draw(), REFRESH_INTERVAL_MS / 2);
 addEventListener("keydown", (event) => {
-  if (document.querySelector("dialog")) return;
-  const field = main.querySelector("input:not(:focus)");
+  if (document.querySelector("dialog") || event.target.matches("input")) return;
+  const field = main.querySelector("input");
   if (event.key !== "/" || !field || event.ctrlKey || event.metaKey) return;
   event.preventDefault();
   field.focus();

@@ -4,7 +4,8 @@ import { ask } from "../api.js";
 import { html } from "../dom.js";
 import { actionButton, actionButtons, commandList } from "./actions.js";
 import { number } from "./format.js";
-import { currentRoute, href, replaceRoute } from "./route.js";
+import { cursorLinks, skipButton } from "./paging.js";
+import { editRoute, href } from "./route.js";
 import { prose } from "./symbols.js";
 import { timelineCard } from "./timeline.js";
 
@@ -24,9 +25,9 @@ const RUN_FIELDS = [
   "ended_since",
   "ended_until",
 ];
-const TYPING_DELAY_MS = 150;
 
-let typing = 0;
+/** The URL fragment that the unfinished edit of a field has led to. */
+let typedHash = null;
 
 export const objectsView = {
   load({ island, search = "", kind = "", from = "" }) {
@@ -48,6 +49,11 @@ export const runsView = {
     return ask("runs", { island, object, before, choice, ...typedIn(rest) });
   },
 
+  /** The first group can change, so the URL must name the one that is shown. */
+  redirect({ group }, route) {
+    return group && !route.object && { ...route, object: group };
+  },
+
   draw({ groups, group, tables }, route) {
     const place = { island: route.island, view: "runs", object: group };
     const none = "There are no runs. Start a workflow to create one.";
@@ -67,7 +73,7 @@ export const runsView = {
 export const sheetView = {
   load({ island, object = "", key, collection = "", run = "", ...rest }) {
     const { search = "", from: start = "", dead = 0, before = 0, choice = "" } = rest;
-    const part = key && { key, collection, run };
+    const part = key !== undefined && { key, collection, run };
     const typed = typedIn(rest);
     return ask("sheet", { island, object, search, start, dead, before, choice, ...part, ...typed });
   },
@@ -89,7 +95,7 @@ export const sheetView = {
     return [
       html(
         "nav",
-        { class: "trail", "aria-label": "Path" },
+        { class: "trail", "aria-label": "Path", tabindex: -1 },
         up(isRun ? "Runs" : "Objects", list),
         parent && up(parent, { ...list, object: route.object }),
         html("h2", {}, html("bdi", {}, title)),
@@ -119,35 +125,30 @@ function cardsOf(tables, route, commands) {
   );
 }
 
-/** A field that updates the `search` parameter as the user types. */
+/** A field for the `search` parameter. */
 export function searchField(label, route) {
-  const oninput = ({ target }) => {
-    const shown = location.hash;
-    clearTimeout(typing);
-    typing = setTimeout(() => {
-      if (location.hash === shown) replaceRoute({ ...route, search: target.value, from: "" });
-    }, TYPING_DELAY_MS);
-  };
-  return input("search", route, { placeholder: label, "aria-label": label, oninput });
+  return input("search", "from", route, { placeholder: label, "aria-label": label });
 }
 
-/** Fields that need a complete value, so each sets its parameter on Enter or on blur. */
 function filterFields({ title, fields, cursor }, route) {
-  const onchange = ({ target }) => {
-    location.hash = href({ ...currentRoute(), [target.name]: target.value, [cursor]: "" });
-  };
-  const oninput = (event) => event.target.value || onchange(event);
   const labels = fields.map(([name, label, placeholder]) =>
-    html("label", {}, label, input(name, route, { placeholder, onchange, oninput })),
+    html("label", {}, label, input(name, cursor, route, { placeholder })),
   );
   const attributes = { class: "fields", "aria-label": `Search: ${title}` };
   return labels.length > 0 && html("search", attributes, labels);
 }
 
-/** A field for the parameter `name`. */
-function input(name, route, attributes) {
+/** A field that sets the parameter `name` as the user types. Back undoes a whole edit. */
+function input(name, cursor, route, attributes) {
+  const oninput = ({ target }) => {
+    editRoute({ [name]: target.value, [cursor]: "" }, location.hash !== typedHash);
+    typedHash = location.hash;
+  };
+  const onchange = () => {
+    typedHash = null;
+  };
   const common = { type: "search", dir: "auto", spellcheck: "false", autocomplete: "off" };
-  return html("input", { ...common, name, value: route[name], ...attributes });
+  return html("input", { ...common, name, value: route[name], oninput, onchange, ...attributes });
 }
 
 /** Links that set a parameter to one of the choices and return to the first page. */
@@ -164,7 +165,7 @@ function filter(name, choices, route, parameter, cursor) {
 
 /** A table's card, with `filters` above its rows. Only a read-only page has `commands`. */
 export function table(content, route, filters, commands) {
-  const { title, columns, rows, empty, note, search, cursor, next, offers } = content;
+  const { title, columns, rows, empty, note, search, offers } = content;
   const draw = (item) =>
     item.offer
       ? actionButton(item.offer, route, commands ? "Show command…" : undefined)
@@ -178,13 +179,9 @@ export function table(content, route, filters, commands) {
     ),
   );
   const parts = [html("thead", {}, html("tr", {}, head)), html("tbody", {}, body)];
-  const onclick = ({ target }) => target.closest("section").scrollIntoView();
-  const page = (label, start) =>
-    html("a", { href: href({ ...route, [cursor]: start }), "data-key": label, onclick }, label);
-  const pages = [route[cursor] && page("First page", ""), next && page("Next page", next)];
   return html(
     "section",
-    { class: "card", "data-key": title },
+    { class: "card", "data-key": title, tabindex: -1 },
     html(
       "header",
       {},
@@ -195,10 +192,11 @@ export function table(content, route, filters, commands) {
     filterFields(content, route),
     filters,
     note ? html("p", { class: "muted note" }, prose(note)) : null,
+    skipButton(rows),
     rows.length > 0
       ? html("div", { class: "scrolling" }, html("table", {}, parts))
       : html("p", { class: "muted" }, empty),
-    pages.some(Boolean) && html("nav", { class: "pages", "aria-label": `Pages: ${title}` }, pages),
+    cursorLinks(content, route),
     commands && commandList(offers, commands, route),
   );
 }

@@ -6,7 +6,7 @@ import { html } from "../dom.js";
 import { activity } from "./activity.js";
 import { latestEvents } from "./events.js";
 import { ago, clock, count } from "./format.js";
-import { STALE_S } from "./freshness.js";
+import { RUNNING, STALE_S } from "./freshness.js";
 import { cell, table } from "./objects.js";
 import { picture } from "./picture.js";
 import { href } from "./route.js";
@@ -117,7 +117,16 @@ function incidentItem(incident, now) {
   );
 }
 
-function recapCard({ id, incidents, now }) {
+/** Only the island's own events are incidents, so the text must not deny other failures. */
+function quietText({ health, failed_runs: failed }) {
+  const runs = failed ? `${count(failed, "run")} ${failed === 1 ? "has" : "have"} failed. ` : "";
+  return RUNNING.includes(health)
+    ? `${runs}The island itself has had no new incident in the last ten minutes.`
+    : `${runs}Recent incidents may not have been recorded or received.`;
+}
+
+function recapCard(island) {
+  const { id, incidents, now } = island;
   // A resolved incident must not displace one that is still open.
   const shown = incidents
     .toSorted((a, b) => Boolean(b.resolved_at) - Boolean(a.resolved_at))
@@ -136,8 +145,6 @@ function recapCard({ id, incidents, now }) {
       html("h2", {}, "What happened"),
       others > 0 && html("a", { href: link }, count(others, "more incident")),
     ),
-    items.length > 0
-      ? html("ol", {}, items)
-      : html("p", { class: "muted" }, "Nothing has failed in the last ten minutes."),
+    items.length > 0 ? html("ol", {}, items) : html("p", { class: "muted" }, quietText(island)),
   );
 }

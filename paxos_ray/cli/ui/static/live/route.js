@@ -5,12 +5,15 @@ export function currentRoute() {
   return Object.fromEntries(new URLSearchParams(location.hash.slice(1)));
 }
 
-/** Build a link to the view with these parameters, omitting empty ones. */
+/** Build a link to the view with these parameters, omitting empty ones. A map key may be empty. */
 export function href(route) {
-  return `#${new URLSearchParams(Object.entries(route).filter(([, value]) => value))}`;
+  const isSet = ([name, value]) => value || (name === "key" && value === "");
+  return `#${new URLSearchParams(Object.entries(route).filter(isSet))}`;
 }
 
-/** Switch views without adding a browser history entry. */
-export function replaceRoute(route) {
-  location.replace(href(route));
+/** Set parameters as the user types. The page is redrawn at once, so its links include them. */
+export function editRoute(parameters, isNewEntry) {
+  const url = href({ ...currentRoute(), ...parameters });
+  history[isNewEntry ? "pushState" : "replaceState"](null, "", url);
+  dispatchEvent(new Event("typed"));
 }

@@ -2,6 +2,7 @@
 
 import { html } from "../dom.js";
 import { count, number } from "./format.js";
+import { pageLinks, skipButton } from "./paging.js";
 import { href } from "./route.js";
 
 const MIN_LABELLED_WIDTH = 0.12;
@@ -20,20 +21,18 @@ const LEGEND = {
 
 /** The timeline card, including the given search field and filter elements. */
 export function timelineCard({ overview, pages, axis, breaks, rows }, route, search, filters) {
-  const onclick = ({ target }) => target.closest("section").scrollIntoView();
-  const links = Object.entries(pages).map(([label, from]) =>
-    html("a", { href: href({ ...route, from }), "data-key": label, onclick }, label),
-  );
+  const links = Object.entries(pages).map(([label, from]) => [label, { ...route, from }]);
   return html(
     "section",
     { class: "card timeline", "data-key": "Timeline" },
     html("header", {}, html("h2", {}, "Timeline"), search),
     filters,
     overview.length > 0 && strip(overview, route),
+    skipButton(rows),
     rows.length > 0
       ? [scale(axis, breaks), rows.map((each) => row(each, breaks)), legend(rows, breaks)]
       : html("p", { class: "muted" }, "No rows match the filter."),
-    links.length > 0 && html("nav", { class: "pages", "aria-label": "Pages: Timeline" }, links),
+    pageLinks("Timeline", links),
   );
 }
 
