@@ -66,6 +66,8 @@ SIMILAR = [
     [1, True, 1.0, "1", b"1", Rank.ONE, Decimal(1), (1,), {1}, frozenset({1}), 1 + 0j],
     [0, False, 0.0, -0.0, None, "", b"", bytearray(), (), [], {}, set(), Blank()],
     [NAN, -NAN, float("inf"), "nan", "NaN", "null", "None"],
+    [0.3, 0.1 + 0.2, 5e-324, -float("inf"), float("inf"), 1e308, "0.3"],
+    [{2.0, 10.0}, [2.0, 10.0], [10.0, 2.0], {1, 2.0}, [1, 2.0], [2.0, 1]],
     ["\U0001f600", "\ud83d\ude00", "\ud83d", "\\ud83d", "é", "é".encode(), "e\u0301"],
     [2**64, -(2**64), float(2**64), 16**255, 16**256, 10**5000, 10**5000 + 1],
     ["RED", Text("RED"), ("RED",), Color.RED, date(2020, 1, 2), ["2020-01-02"], "%b", "(s1:a)"],
@@ -108,7 +110,7 @@ def _shape(draw, depth):
 def family(seed):
     """Return a value, followed by values that are built differently in a few places."""
     draw = random.Random(seed)
-    build, size = _shape(draw, draw.randrange(4)), draw.choice((16, 17))
+    build, size = _shape(draw, draw.randrange(4)), draw.choice((16, 17, 64))
     is_dict = draw.random() < 0.2
     members = []
     for chance in (0, 0.003, 0.003, 0.01, 0.01, 0.03, 0.03, 0.3):
@@ -123,6 +125,26 @@ def family(seed):
         return [*members, dict(reversed(first.items())), OrderedDict(first)]
     shared = [first[number % 4] for number in range(size)]
     return [*members, tuple(first), Rows(first), shared]
+
+
+def look_alikes():
+    """Return each of the `SIMILAR` values, alone and as a column."""
+    return [each for similar in SIMILAR for value in similar for each in (value, [value] * 16)]
+
+
+def ragged_tables():
+    """Return tables whose rows have a few shapes, and whose text is near each length limit."""
+    tables = []
+    for length in (0, *range(244, 250), *range(1001, 1013)):
+        shapes = {"a": "x" * length}, {"a": 1, "b": 2}, {"b": 2, "a": 1}, {}
+        orders = (0, 1, 2, 3), (0, 2, 1, 3), (1, 0, 2, 3)
+        tables += ([dict(shapes[number]) for number in order * 16] for order in orders)
+    return tables
+
+
+def all_families(seeds):
+    """Return the fixed families, and one for each seed."""
+    return [tangles(), look_alikes(), ragged_tables(), *map(family, range(seeds))]
 
 
 def tangles():

@@ -15,6 +15,7 @@ share a form. See `is_same_call`. Most calls have one. The others are:
 
 import builtins
 import copyreg
+import struct
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import timezone
@@ -48,9 +49,9 @@ from paxos_ray.machines.user_code.digests.columns import (
     Column,
     ColumnEncoder,
     Encodings,
+    utf8,
 )
 from paxos_ray.machines.user_code.digests.structural_digest import (
-    ATOM_ENCODERS,
     DIGEST_BYTES,
     MAX_INLINE_BYTES,
     StructureReader,
@@ -301,10 +302,12 @@ class _Columns(ColumnEncoder):
     def _others(self, values: Column) -> Encodings:
         kind = type(values[0])
         if kind is str:
-            return _framed(b"s", map(str.encode, values, repeat("utf-8"), repeat("surrogatepass")))
+            return _framed(b"s", utf8(values))
         if kind is int:
-            return _framed(b"i", map(b"%x".__mod__, values))
-        return map(ATOM_ENCODERS[float] if kind is float else self._reader.of, values)
+            return _framed(b"i", [b"%x" % value for value in values])
+        if kind is float:
+            return map(struct.Struct(">cd").pack, repeat(b"r"), values)
+        return map(self._reader.of, values)
 
     def _sequences(self, kind: type, contents: Encodings) -> Encodings:
         return _hashed(b"l(" if kind is list else b"t(", contents)
@@ -315,6 +318,16 @@ class _Columns(ColumnEncoder):
     def _dicts(self, rows: Iterable[Encodings], sizes: list[int]) -> Encodings:
         of = self._reader.of
         return _hashed(b"l(" + of(dict) + of(of(None)), map(b"".join, rows))
+
+    def _table(self, keys: list[bytes], columns: list[Encodings], sizes: list[int]) -> Encodings:
+        pieces: list[Encodings] = []  # joining a row once is faster than building its pairs
+        for key, column in zip(keys, map(list, columns), strict=True):
+            heads, lengths = _heads(b"b")[len(key) :], list(map(len, column))
+            if max(lengths) < len(heads):
+                pieces += map(heads.__getitem__, lengths), repeat(key), column
+            else:
+                pieces.append(self._pairs(repeat(key), column))
+        return self._dicts(zip(*pieces, strict=False), sizes)
 
 
 def _framed(tag: bytes, contents: Encodings) -> Encodings:

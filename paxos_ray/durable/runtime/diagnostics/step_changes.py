@@ -42,7 +42,7 @@ from paxos_ray.durable.workflows.replay.step_identity import digest_of
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.errors import format_error
 from paxos_ray.machines.user_code.database_rows import is_model
-from paxos_ray.machines.user_code.digests.columns import MIN_ITEMS, by_type, rows_of
+from paxos_ray.machines.user_code.digests.columns import MIN_ITEMS, grouped, rows_of
 from paxos_ray.machines.user_code.user_modules import is_user_module
 from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED
 from paxos_ray.wire.errors import NotDeterministic
@@ -138,9 +138,9 @@ class Snapshot:
             if place.name == "self":
                 place = place._replace(name=f"self.{_changed_name(before, after)}")
             yield key, place
-        for column, place, *content in self._columns:
+        for column, place, sizes, items in self._columns:
             with suppress(Exception):  # a record's `__getattr__` can raise anything
-                changed = _changed_rows(*content, *self._read_column(column))
+                changed = _changed_rows(sizes, items, *self._read_column(column))
                 yield from ((id(column.objects[row]), place) for row in changed)
 
     def _add(self, root: Any, place: Place) -> None:
@@ -148,7 +148,7 @@ class Snapshot:
         while pending:
             value, place = pending.pop()
             kind = type(value)
-            if kind in _BY_VALUE or id(value) in self._visited:
+            if kind in _BY_VALUE or id(value) in self._visited or id(value) in self.places:
                 continue
             self._visited[id(value)] = value
             is_state = place.role is Role.STATE
@@ -185,7 +185,7 @@ class Snapshot:
     def _in_columns(self, values: Any) -> Iterator[Any]:
         """Yield a column for each type that allows one, and the other values individually."""
         kinds = set(map(type, values))
-        groups = {kinds.pop(): values} if len(kinds) == 1 else by_type(values)
+        groups = {kinds.pop(): values} if len(kinds) == 1 else grouped(values, map(type, values))
         for kind, objects in groups.items():
             if kind in (list, tuple, dict, set) or self._is_record(kind):
                 yield _Column(kind, list(objects))
@@ -205,19 +205,18 @@ class Snapshot:
     def _add_column(self, column: _Column, place: Place) -> list[Any]:
         """Remember the objects that are new, and return what they contain."""
         kind, objects = column
-        new = dict(zip(map(id, objects), objects, strict=True))
-        for key in new.keys() & self._visited.keys():
-            del new[key]
-        objects[:] = new.values()
+        known = self._visited if kind is tuple else self.places
+        ids = dict.fromkeys(map(id, objects), place)
+        if len(ids) < len(objects) or not ids.keys().isdisjoint(known.keys()):
+            objects[:] = {id(each): each for each in objects if id(each) not in known}.values()
+            ids = dict.fromkeys(map(id, objects), place)
         if kind is tuple or (kind is dict and self.size > self._max_size):
             parts = gc.get_referents(*objects)  # it may omit keys that are strings
         else:
             sizes, parts = self._read_column(column)
             self._columns.append((column, place, sizes, parts))
             self.size += len(parts)
-        self._visited |= new
-        if kind is not tuple:
-            self.places |= dict.fromkeys(new, place)
+        known |= ids  # the column keeps the objects alive
         return parts
 
     def _read_column(self, column: _Column) -> tuple[list[int], list[Any]]:

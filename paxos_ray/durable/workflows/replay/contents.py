@@ -74,6 +74,14 @@ def declared_fields(record: Any) -> list[Field] | None:
     return fields + [Field(name, value) for name, value in extra.items()]
 
 
+def have_same_fields(records: list[Any]) -> bool:
+    """Return whether records of one class have only the fields that it declares."""
+    if not hasattr(type(records[0]), "model_fields"):
+        return True
+    names = "model_extra", "__pydantic_private__"
+    return not any(getattr(record, name, None) for name in names for record in records)
+
+
 def array_content(value: Any) -> list[Any] | None:
     """Return the content of an array-like value, or None for other values.
 

@@ -22,7 +22,11 @@ from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.durable.workflows.journal import Version
-from paxos_ray.durable.workflows.replay.contents import array_content, declared_fields
+from paxos_ray.durable.workflows.replay.contents import (
+    array_content,
+    declared_fields,
+    have_same_fields,
+)
 from paxos_ray.durable.workflows.replay.step_identity import (
     ATOMS,
     Seen,
@@ -94,6 +98,8 @@ class FieldReader:
         self._large: dict[int, _CachedPart] = {}
         self._kept: deque[object] = deque(maxlen=_MAX_KEPT)
         self._seen: dict[int, tuple[_Part, Any]] = {}  # holds the value so its ID is not reused
+        # The values that `_atoms` last read for each field, their digests and their total size.
+        self._columns: dict[str, tuple[list[Any], list[str], int]] = {}
         self._parts_read = 0
         self._given: dict[int, Any] = {}
         self._is_noting = False
@@ -199,8 +205,7 @@ class FieldReader:
             return None
         first = records[0]
         kind = type(first)
-        # The instances of a pydantic model can have different fields.
-        if hasattr(kind, "model_fields") or declared_fields(first) is None:
+        if declared_fields(first) is None or not have_same_fields(records):
             return None
         if id(self._actor) in map(id, records) or _array_content(first) is not None:
             return None
@@ -210,9 +215,25 @@ class FieldReader:
         }
         if not columns or not all(ATOMS.issuperset(map(type, each)) for each in columns.values()):
             return None
-        self._parts_read += len(records) + sum(sum(map(_size, each)) for each in columns.values())
-        fields = {f"{kind.__name__}.{n}": _joined(digests_of_atoms(c)) for n, c in columns.items()}
+        self._parts_read += len(records)
+        names = [f"{kind.__name__}.{name}" for name in columns]
+        fields = dict(zip(names, map(self._atoms, names, columns.values()), strict=True))
         return _Part(digest_of([(digest_of(kind.__name__),)] * len(records), _VERSION), fields)
+
+    def _atoms(self, name: str, values: list[Any]) -> str:
+        """Return the digest of one field of many records.
+
+        Hashing is the main cost, and most values are read again after the step, or for the next.
+        """
+        earlier, digests, size = self._columns.get(name, ([], [], 0))
+        is_extended = len(earlier) <= len(values) and all(map(is_, earlier, values))
+        if not is_extended or bytearray in map(type, earlier):
+            digests, size = [], 0
+        if new := values[len(digests) :]:
+            digests, size = digests + digests_of_atoms(new), size + sum(map(_size, new))
+            self._columns[name] = values, digests, size
+        self._parts_read += size
+        return _joined(digests)
 
     def _items(self, items: dict[Any, Any]) -> _Part:
         found = [_named(f"[{key!r}]", self._member(value)) for key, value in items.items()]

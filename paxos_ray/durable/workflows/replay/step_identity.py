@@ -8,6 +8,7 @@ differs between Python versions, and so does the way in which compilers group co
 
 import dataclasses
 import dis
+import struct
 from binascii import crc_hqx
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
@@ -15,10 +16,11 @@ from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial
-from hashlib import blake2b
+from hashlib import blake2b, sha256
 from http import HTTPStatus
 from inspect import CO_COROUTINE, iscoroutinefunction
 from itertools import chain, repeat
+from math import isnan
 from operator import add, attrgetter
 from pathlib import PurePath
 from types import CodeType, FunctionType, GeneratorType, MethodType
@@ -32,6 +34,7 @@ from paxos_ray.durable.workflows.replay.contents import (
     Field,
     array_content,
     fields_of,
+    have_same_fields,
     is_hashed_by_value,
 )
 from paxos_ray.durable.workflows.run import Run, RunFollower
@@ -49,6 +52,7 @@ from paxos_ray.machines.user_code.digests.columns import (
     ColumnEncoder,
     Encodings,
     NotPlain,
+    utf8,
 )
 from paxos_ray.machines.user_code.digests.structural_digest import cell_content
 from paxos_ray.machines.values.checks import native
@@ -64,6 +68,8 @@ _MAX_INLINE_BYTES: Final = 1024  # since version 5, only an object with a longer
 _CACHED: Final = 1024  # the size of each cache
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
 _BY_TEXT: Final = (date, time, timedelta, Decimal, UUID, PurePath, range, complex)
+_FLOAT: Final = struct.Struct(">cd")  # since version 5, because `repr` is slow
+_string_head: Final = lru_cache(maxsize=4 * _CACHED)(b"s%d:".__mod__)
 
 imitated_python: ContextVar[int] = ContextVar("paxos_ray imitated Python", default=14)
 """The minor version of the Python whose digests are being computed."""
@@ -204,6 +210,8 @@ def _encode(value: Any, seen: Seen, version: int) -> bytes:
         return b"i%x;" % value
     if kind is bytes or kind is bytearray:
         return b"b%d:%b" % (len(value), value)
+    if kind is float and version >= Version.PORTABLE_DIGESTS and not isnan(value):
+        return _FLOAT.pack(b"f", value)  # a NaN's bits vary between processors
     if value is None or kind is bool or kind is float:
         return b"r%a;" % value
     if id(value) not in seen:  # `seen` holds the value so that its ID is not reused
@@ -220,7 +228,8 @@ def _encode(value: Any, seen: Seen, version: int) -> bytes:
             seen.by_type.append(value)
         encoded_parts = [_encode(part, seen, version) for part in parts]
         if isinstance(value, _UNORDERED):
-            encoded_parts.sort()
+            has_floats = kind is not dict and float in map(type, parts)
+            encoded_parts.sort(key=_with_float_as_text if has_floats else None)
             if len(encoded_parts) > 1 and encoded_parts[1][0] in b"#(":
                 encoded_parts.insert(0, _unordered_mark(version))
         seen[id(value)] = _joined(b"".join(encoded_parts), version), value
@@ -228,11 +237,18 @@ def _encode(value: Any, seen: Seen, version: int) -> bytes:
     return encoded
 
 
+def _with_float_as_text(encoded: bytes) -> bytes:
+    """Return the key that sorts a set, which must equal the same list in every version."""
+    return b"r%a;" % _FLOAT.unpack(encoded)[1] if encoded.startswith(b"f") else encoded
+
+
 def _joined(content: bytes, version: int) -> bytes:
     """Return the encoding of an object, given the joined encodings of its parts."""
-    if len(content) <= _MAX_INLINE_BYTES and version >= Version.PORTABLE_DIGESTS:
+    if version < Version.PORTABLE_DIGESTS:
+        return b"#" + blake2b(content, digest_size=16).digest()
+    if len(content) <= _MAX_INLINE_BYTES:
         return b"(%b)" % content
-    return b"#" + blake2b(content, digest_size=16).digest()
+    return b"#" + sha256(content).digest()[:16]  # most processors have instructions for it
 
 
 def _unordered_mark(version: int) -> bytes:
@@ -257,9 +273,13 @@ class _Columns(ColumnEncoder):
         first, seen, version = values[0], self._seen, self._version
         kind = type(first)
         if kind is str:
-            return (b"s%d:%b" % (len(v), v.encode("utf-8", "surrogatepass")) for v in values)
+            return map(add, map(_string_head, map(len, values)), utf8(values))
         if kind is int:
-            return map(b"i%x;".__mod__, values)
+            return [b"i%x;" % value for value in values]
+        if kind is float and version >= Version.PORTABLE_DIGESTS:
+            if isnan(sum(values)):
+                return (_encode(value, seen, version) for value in values)
+            return map(_FLOAT.pack, repeat(b"f"), values)
         if kind in (float, bool, type(None)):
             return map(b"r%a;".__mod__, values)
         is_set = kind is set or kind is frozenset
@@ -277,8 +297,7 @@ class _Columns(ColumnEncoder):
             seen.by_type = seen.by_type or []
             seen.by_type += values
             return repeat(_encode([kind.__name__], seen, version), len(values))
-        # The instances of a pydantic model can have different fields.
-        if type(parts) is GeneratorType and not hasattr(kind, "model_fields"):
+        if type(parts) is GeneratorType and have_same_fields(values):
             return self._nested(values, self._records)
         raise NotPlain
 
@@ -316,17 +335,18 @@ class _Columns(ColumnEncoder):
 
     def _table(self, keys: list[bytes], columns: list[Encodings], sizes: list[int]) -> Encodings:
         if self._most_inline < 0:
-            yield from super()._table(keys, columns, sizes)
-            return
+            return super()._table(keys, columns, sizes)
         # No item of a short dict is hashed, so its items are in the order of their keys.
         mark = _unordered_mark(self._version) if len(keys) > 1 else b""
         items = b"".join(b"(%b%%b)" % key.replace(b"%", b"%%") for key in keys)
         template, most = b"(%b%b)" % (mark, items), self._most_inline + len(b"()")
-        for row in zip(*columns, strict=True):
-            if len(encoded := template % row) > most:
-                pairs = map(_joined, map(add, keys, row), repeat(self._version))
-                encoded = _joined(mark + b"".join(sorted(pairs)), self._version)
-            yield encoded
+
+        def long(row: Encodings) -> bytes:
+            pairs = map(_joined, map(add, keys, row), repeat(self._version))
+            return _joined(mark + b"".join(sorted(pairs)), self._version)
+
+        rows = zip(*columns, strict=True)
+        return [short if len(short := template % row) <= most else long(row) for row in rows]
 
 
 def parts_of(value: Any, seen: Seen, version: int) -> Any:

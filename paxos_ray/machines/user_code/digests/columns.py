@@ -80,8 +80,7 @@ class ColumnEncoder:
             if list in kinds or tuple in kinds:
                 return self._nested(values, self._split_sequences)
             return self._others(values)
-        encodings = {kind: iter(self.column(column)) for kind, column in by_type(values).items()}
-        return map(next, map(encodings.__getitem__, map(type, values)))
+        return _in_groups(self.column, values, list(map(type, values)))
 
     def _nested(self, values: Column, encode: Callable[[Column], Encodings]) -> Encodings:
         """Encode values that have parts. A cycle ends at the depth limit.
@@ -109,28 +108,46 @@ class ColumnEncoder:
         return self._sequences(type(sequences[0]), map(b"".join, rows))
 
     def _split_dicts(self, dicts: Column) -> Encodings:
-        keys = list(chain.from_iterable(dicts))
-        if not {str, int}.issuperset(map(type, keys)):  # only these are the same if they are equal
+        # Only these keys are the same if they are equal.
+        if not {str, int}.issuperset(map(type, chain.from_iterable(dicts))):
             raise NotPlain
-        distinct = list(dict.fromkeys(keys))
+        distinct = list(set().union(*dicts))  # their order has no effect
         labels = dict(zip(distinct, self.column(distinct), strict=True))
         sizes = list(map(len, dicts))
         if 0 < len(labels) == min(sizes) <= len(dicts):
             distinct.sort(key=labels.__getitem__)
             columns = [self.column(list(map(itemgetter(key), dicts))) for key in distinct]
             return self._table(sorted(labels.values()), columns, sizes)
+        if len(dicts) >= 2 * MIN_ITEMS:
+            shapes = list(map(tuple, dicts))
+            if 1 < len(set(shapes)) <= len(dicts) // MIN_ITEMS:
+                return _in_groups(self._split_dicts, dicts, shapes)
         orders = [sorted(each, key=labels.__getitem__) for each in dicts]
         values = [each[key] for each, order in zip(dicts, orders, strict=True) for key in order]
         encoded_keys = map(labels.__getitem__, chain.from_iterable(orders))
         return self._dicts(rows_of(self._pairs(encoded_keys, self.column(values)), sizes), sizes)
 
 
-def by_type(values: Iterable[Any]) -> dict[type, Column]:
-    """Split values into a column for each type."""
-    columns: dict[type, Column] = defaultdict(list)
-    for value in values:
-        columns[type(value)].append(value)
+def grouped[K](values: Iterable[Any], labels: Iterable[K]) -> dict[K, Column]:
+    """Split values into a column for each label, given each value's label."""
+    columns: dict[K, Column] = defaultdict(list)
+    for value, label in zip(values, labels, strict=True):
+        columns[label].append(value)
     return columns
+
+
+def _in_groups(encode: Callable[[Column], Encodings], values: Column, labels: Column) -> Encodings:
+    """Encode the values that have the same label together."""
+    encodings = {label: iter(encode(column)) for label, column in grouped(values, labels).items()}
+    return map(next, map(encodings.__getitem__, labels))
+
+
+def utf8(texts: Column) -> list[bytes]:
+    """Encode strings, including any lone surrogates."""
+    try:
+        return list(map(str.encode, texts))
+    except UnicodeEncodeError:
+        return [text.encode("utf-8", "surrogatepass") for text in texts]
 
 
 def rows_of[T](items: Iterable[T], sizes: Iterable[int]) -> Iterator[Iterable[T]]:
