@@ -42,6 +42,16 @@ class Bench:
         """Return a name or key that has not been used yet."""
         return f"n{next(self._numbers)}"
 
+    def new_path(self) -> Path:
+        """Return a path that has not been used yet."""
+        return self.folder / self.new_name()
+
+    def new_island(self, **options: Any) -> Any:
+        """Return an empty embedded island, for a row whose time depends on the whole state."""
+        island = paxos_ray.embed(self.new_name(), storage=self.new_path(), **options)
+        self._stack.callback(island.shutdown)
+        return island
+
     # -- floors -----------------------------------------------------------------------------------
 
     def carry(self, value: object) -> None:
@@ -53,6 +63,10 @@ class Bench:
         """Make the cheapest write this many times, without waiting in between."""
         for response in [self._counter.increment.remote() for _ in range(writes)]:
             response.result()
+
+    async def write(self) -> None:
+        """Make the cheapest write in a coroutine."""
+        await self._counter.increment.remote()
 
     def repeat(self, writes: int) -> None:
         """Make the cheapest write this many times, one after another."""

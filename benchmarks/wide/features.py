@@ -1,6 +1,7 @@
 """The rows for features that a program uses through blocking calls. See `rows`."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
@@ -10,6 +11,7 @@ from benchmarks.wide.rows import Pair, row
 from benchmarks.wide.subjects import Item, ReplicatedMirror, items, records
 
 CARRY = "a write + pickling"
+CONCURRENT = "a write per coroutine"
 PIPELINE = "pipelined writes"
 REPEAT = "sequential writes"
 
@@ -100,6 +102,66 @@ def lock(bench: Bench, size: int) -> Pair:
             till.release(till.acquire())
 
     return work, partial(bench.repeat, 2 * size)
+
+
+def _contend(bench: Bench, size: int, work: Callable[[], Awaitable[object]]) -> Callable[[], None]:
+    """Return a call that runs this many copies of `work` concurrently."""
+
+    async def run() -> None:
+        await asyncio.gather(*(work() for _ in range(size)))
+
+    return lambda: bench.runner.run(run())
+
+
+@row(3, REPEAT)
+def semaphore_waiters(bench: Bench, size: int) -> Pair:
+    """Let this many coroutines take turns with two permits."""
+    permits = bench.island.semaphore(bench.new_name(), 2)
+
+    async def work() -> None:
+        async with permits.held():
+            pass
+
+    return _contend(bench, size, work), partial(bench.repeat, 2 * size)
+
+
+@row(3, REPEAT)
+def election_candidates(bench: Bench, size: int) -> Pair:
+    """Let this many coroutines campaign at once, and resign as soon as they lead."""
+    election = bench.island.election(bench.new_name())
+
+    async def work() -> None:
+        async with election.leading("candidate"):
+            pass
+
+    return _contend(bench, size, work), partial(bench.repeat, 2 * size)
+
+
+@row(3, CONCURRENT)
+def barrier_parties(bench: Bench, size: int) -> Pair:
+    """Let this many coroutines meet."""
+    wait = partial(bench.island.barrier(bench.new_name()).wait_async, size)
+    return _contend(bench, size, wait), _contend(bench, size, bench.write)
+
+
+def _loose_limiter(bench: Bench) -> Any:
+    """Return a new rate limiter that makes nobody wait, and remembers each grant."""
+    return bench.island.rate_limiter(bench.new_name(), 10**9, period_s=3_600)
+
+
+@row(1, REPEAT)
+def rate_limiter(bench: Bench, size: int) -> Pair:
+    """Get this many grants, one after another."""
+    acquire = _loose_limiter(bench).acquire
+    return lambda: [acquire() for _ in range(size)], partial(bench.repeat, size)
+
+
+@row(3, CONCURRENT)
+def rate_limiter_keys(bench: Bench, size: int) -> Pair:
+    """Get a grant for each of this many new keys concurrently."""
+    acquire = _loose_limiter(bench).acquire_async
+    calls = _contend(bench, size, lambda: acquire(key=bench.new_name()))
+    return calls, _contend(bench, size, bench.write)
 
 
 @row(100, CARRY)

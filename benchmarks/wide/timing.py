@@ -19,7 +19,7 @@ import ray
 
 import paxos_ray
 from benchmarks.counters import CITIZENS, local_ray
-from benchmarks.wide import interfaces  # noqa: F401 (adds its rows and those of `features`)
+from benchmarks.wide import interfaces, storage  # noqa: F401 (they add rows, as does `features`)
 from benchmarks.wide.bench import ISLAND, Bench
 from benchmarks.wide.rows import ROWS, Pair
 from tests.support.gateways import SECRET
@@ -87,17 +87,17 @@ def _serve(bench: Bench, answer: Callable[[object], None]) -> None:
 def main(folder: str, mode: str) -> None:
     """Start the island, and time rows until the input ends."""
     output = sys.stdout  # keeps printing while Ray's output is hidden
-    storage = str(Path(folder, "state"))
+    state = str(Path(folder, "state"))
     with ExitStack() as stack:
         if mode == "ray":
             stack.enter_context(local_ray())
             island = paxos_ray.launch(
-                ISLAND, CITIZENS, storage=storage, secret=SECRET, progress=False
+                ISLAND, CITIZENS, storage=state, secret=SECRET, progress=False
             )
             address = ray.get_runtime_context().gcs_address
         else:
-            island = paxos_ray.embed(ISLAND, storage=storage, secret=SECRET)
-            address = storage
+            island = paxos_ray.embed(ISLAND, storage=state, secret=SECRET)
+            address = state
         stack.callback(island.shutdown)
         bench = Bench(island, address, Path(folder), stack)
         _serve(bench, lambda value: print(json.dumps(value), file=output, flush=True))
