@@ -14,6 +14,7 @@ import pytest
 from paxos_ray import TimedOut, context, embed, step, testing, workflow
 from paxos_ray.handles.grants import Grant
 from paxos_ray.wire.settings import SESSION_MS
+from tests.support.late_caller import suspended
 from tests.support.soon import SOON_S, until, waiting_watches
 
 WAITS = {"lock": "acquire", "semaphore": "acquire", "election": "campaign", "queue": "take"}
@@ -95,10 +96,7 @@ def test_a_lease_is_renewed_before_its_blocked_coroutine_resumes(embedded, kind,
     rival = wait_of(handle)() if waits else None
 
     async def scenario():
-        waiting = asyncio.ensure_future(
-            wait_of(handle, "_async")(lease_ms=LEASE_MS, keep_alive=True)
-        )
-        await asyncio.sleep(0)
+        waiting = await suspended(wait_of(handle, "_async")(lease_ms=LEASE_MS, keep_alive=True))
         if waits:
             until(lambda: handle.state(2)[0] == "waiting")
             getattr(handle, RELEASES[kind])(rival)
@@ -136,8 +134,7 @@ def test_a_cancelled_coroutine_gives_back_what_was_kept_for_it(embedded, kind):
     handle = handle_of(embedded, kind)
 
     async def scenario():
-        waiting = asyncio.ensure_future(wait_of(handle, "_async")(lease_ms=50_000, keep_alive=True))
-        await asyncio.sleep(0)
+        waiting = await suspended(wait_of(handle, "_async")(lease_ms=50_000, keep_alive=True))
         until(lambda: is_held(handle, 1))
         waiting.cancel()
         await asyncio.wait([waiting])

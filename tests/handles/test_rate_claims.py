@@ -11,6 +11,7 @@ from paxos_ray import TimedOut, embed
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.response import Response
 from paxos_ray.handles import acquisition, rate_claims
+from tests.support.late_caller import stopped_client, suspended
 from tests.support.soon import SOON_S, until, until_async
 
 HOUR_S = 3_600
@@ -43,34 +44,15 @@ def full_backlog(client):
         client.flow_control.leave(weight, 1)
 
 
-@contextmanager
-def stopped_client():
-    """Block the client's loop. Otherwise a response could arrive before its caller suspends."""
-    resumed = threading.Event()
-    shared_loop().call_soon_threadsafe(resumed.wait, SOON_S)
-    try:
-        yield
-    finally:
-        resumed.set()
-
-
 def compute(seconds):
     time.sleep(seconds)
-
-
-async def request(limiter, **options):
-    """Return a task that has sent its request, but has not read the response."""
-    with stopped_client():
-        task = asyncio.ensure_future(limiter.acquire_async(**options))
-        await asyncio.sleep(0)
-    return task
 
 
 def test_a_full_backlog_cannot_delay_a_grant_that_was_claimed(island):
     limiter = island.rate_limiter("x", 1, period_s=HOUR_S)
 
     async def scenario():
-        acquiring = await request(limiter)
+        acquiring = await suspended(limiter.acquire_async())
         with full_backlog(limiter.client):
             await asyncio.wait_for(acquiring, SOON_S)
 
@@ -85,7 +67,7 @@ def test_a_waiter_is_served_while_the_backlog_is_full(island):
     async def scenario():
         began = time.monotonic()
         await limiter.acquire_async()
-        acquiring = await request(limiter)
+        acquiring = await suspended(limiter.acquire_async())
         with full_backlog(limiter.client):
             await asyncio.wait_for(acquiring, SOON_S)
         assert time.monotonic() - began > 0.3
@@ -131,7 +113,7 @@ def test_a_late_caller_s_period_begins_when_it_receives_the_grant(island, short_
     limiter = island.rate_limiter("x", 1, period_s=0.3)
 
     async def scenario():
-        acquiring = await request(limiter)
+        acquiring = await suspended(limiter.acquire_async())
         compute(0.6)
         resumed_at = time.monotonic()
         await acquiring
@@ -146,7 +128,7 @@ def test_a_waiter_whose_loop_is_blocked_keeps_its_place(island):
     limiter.acquire()
 
     async def scenario():
-        acquiring = await request(limiter)
+        acquiring = await suspended(limiter.acquire_async())
         ((ticket, *_),) = await until_async(limiter.waiters)
         limiter.resize(2, HOUR_S)
         offers = machine_of(island)._offers
@@ -163,7 +145,7 @@ def test_a_grant_that_the_client_discards_is_refunded(island, short_claims):
     machine = machine_of(island)
 
     async def scenario():
-        acquiring = await request(limiter)
+        acquiring = await suspended(limiter.acquire_async())
         until(limiter.usage)
         with stopped_client():
             until(lambda: not machine._requests)
@@ -185,7 +167,7 @@ def test_a_waiter_whose_process_was_stopped_is_passed_over_and_asks_again(island
         resumed.set()
 
     async def scenario():
-        acquiring = await request(limiter)
+        acquiring = await suspended(limiter.acquire_async())
         ((ticket, *_),) = await until_async(limiter.waiters)
         resized = Response()
         resized.when_done(stop)  # in the client's loop, before it can claim the offer
@@ -203,7 +185,7 @@ def test_a_late_caller_with_a_timeout_still_receives_its_grant(island, monkeypat
     limiter = island.rate_limiter("x", 1, period_s=HOUR_S)
 
     async def scenario():
-        acquiring = await request(limiter, timeout_s=0.1)
+        acquiring = await suspended(limiter.acquire_async(timeout_s=0.1))
         until(limiter.usage)
         compute(0.25)
         await acquiring
@@ -216,7 +198,7 @@ def test_a_caller_that_is_cancelled_after_its_claim_uses_no_quota(island):
     limiter = island.rate_limiter("x", 1, period_s=HOUR_S)
 
     async def scenario():
-        acquiring = await request(limiter)
+        acquiring = await suspended(limiter.acquire_async())
         until(limiter.usage)
         acquiring.cancel()
         with pytest.raises(asyncio.CancelledError):

@@ -16,6 +16,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import ConfiguredOtherwise, InvalidArguments, Rate, RateLimiter, TimedOut, testing
+from tests.support.late_caller import suspended
 from tests.support.soon import SOON_S, until, until_async
 
 PERIOD_MS = 60_001
@@ -181,8 +182,7 @@ def test_a_grant_that_arrives_after_its_session_ended_is_refunded(island: Any, t
     other = island.another_client()
 
     async def main() -> None:
-        task = asyncio.create_task(other.rate_limiter("llm").acquire_async(10))
-        await asyncio.sleep(0)
+        task = await suspended(other.rate_limiter("llm").acquire_async(10))
         until(tokens.usage)
         other.end_session()
         with pytest.raises(paxos_ray.OutcomeUnknown):  # the client learns of it

@@ -15,6 +15,7 @@ import ray
 
 import paxos_ray
 from paxos_ray import Island, NotHeld, TimedOut, launch
+from tests.support.late_caller import suspended
 from tests.support.soon import SOON_S, await_status, is_whole, until, until_async, waiting_watches
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
@@ -139,9 +140,7 @@ def test_a_call_that_is_cancelled_before_its_response_holds_nothing(
 
     async def scenario() -> None:
         for _ in range(20):
-            asked = asyncio.create_task(lock.acquire_async())
-            await asyncio.sleep(0)
-            await asyncio.sleep(0)
+            asked = await suspended(lock.acquire_async())
             asked.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await asked

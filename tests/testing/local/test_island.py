@@ -6,7 +6,6 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -20,8 +19,8 @@ from paxos_ray import (
     TimedOut,
     testing,
 )
-from paxos_ray.client.event_loop import shared_loop
 from tests.machines.users import Reminders
+from tests.support.late_caller import stopped_client
 from tests.support.soon import until, waiting_watches
 from tests.testing.both import LIMIT_S, PROGRAMS
 
@@ -247,25 +246,13 @@ def test_a_waiting_request_is_withdrawn_before_the_next_call(island: testing.Loc
     async def give_up() -> None:
         for number in range(20):
             waiting = await _waiting_take(jobs)
-            with _client_stands_still():
+            with stopped_client():
                 await _give_up(waiting)
                 jobs.offer.remote(number)
                 cleared = jobs.clear.remote()
             assert await cleared == 1
 
     asyncio.run(give_up())
-
-
-@contextmanager
-def _client_stands_still() -> Iterator[None]:
-    """Meanwhile calls are neither sent nor completed, as on a busy machine."""
-    stopped, resume = threading.Event(), threading.Event()
-    shared_loop().call_soon_threadsafe(lambda: (stopped.set(), resume.wait(LIMIT_S)))
-    assert stopped.wait(LIMIT_S)
-    try:
-        yield
-    finally:
-        resume.set()
 
 
 @pytest.mark.parametrize("answered", [True, False])
@@ -280,7 +267,7 @@ def test_an_item_that_nobody_got_had_no_attempt(
         await _give_up(waiting)
 
     async def give_up_unanswered() -> None:
-        with _client_stands_still():
+        with stopped_client():
             waiting = asyncio.create_task(jobs.take_async())
             await asyncio.sleep(0)
             await _give_up(waiting)
