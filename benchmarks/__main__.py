@@ -574,7 +574,7 @@ def node_loss(json: Json = None, faults: int = 3, only: str = "") -> None:
 
     `--only` takes a comma-separated list. One of three nodes is cut off, and it runs: coordinator
     (and one of two hosts), other (the other host), only_host, or step_and_singleton. The faults
-    second_loss, both_relays and relay_link use five nodes, and hit etcd too if it is installed.
+    second_loss and both_relays use five nodes. They and relay_link hit etcd too if it is installed.
     """
     from benchmarks import majority
     from benchmarks.node_loss import KINDS, measure

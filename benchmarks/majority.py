@@ -1,12 +1,12 @@
 """Measures the faults that leave a majority connected, for a stored island and for etcd.
 
-Both run in turn on the same five nodes (`tests.cluster`), with their default settings:
+Both run in turn on the same nodes (`tests.cluster`), with their default settings:
 
 * `second_loss`: of three replicas, the leader's node is cut off, and another one's 20 s later. On
   the island, these are the nodes of the coordinator and its deputy.
 * `both_relays`: of five replicas, the same two nodes are cut off together.
 * `relay_link`: of three replicas, only the link between those two nodes fails, for a minute. Every
-  replica's node has a writer.
+  node has a writer and a host, so some actor calls cross that link.
 """
 
 import os
@@ -31,8 +31,10 @@ from tests.cluster import traffic, work
 from tests.cluster.network import address
 from tests.cluster.nodes import DISK, HEAD, Cluster
 
-KINDS = ("second_loss", "both_relays", "relay_link")
-NODES = 5
+NODES = {"second_loss": 5, "both_relays": 5, "relay_link": 3}
+"""The number of worker nodes for each kind of fault."""
+
+KINDS = tuple(NODES)
 NAME = "benchmark"
 SETTLE_S = 3.0
 BETWEEN_LOSSES_S = 20.0
@@ -63,18 +65,19 @@ def measure(console: Console, kinds: Sequence[str], faults: int) -> dict[str, li
     """Inject each kind of fault `faults` times, and return the measurements by name."""
     results: dict[str, list[float]] = defaultdict(list)
     systems = {"": _island, "etcd_": _etcd} if etcd.Etcd.installed() else {"": _island}
-    with Cluster.up(NODES) as cluster:
-        for kind in (kind for kind in kinds for _ in range(faults)):
-            found: dict[str, float] = {}
-            for prefix, start in systems.items():
-                with start(cluster, kind) as subject:
-                    time.sleep(SETTLE_S)
-                    found |= {prefix + k: v for k, v in _inject(cluster, subject, kind).items()}
-            listed = ", ".join(f"{what} {value:.1f}" for what, value in found.items())
-            load = os.getloadavg()[0]
-            console.print(f"{kind}: {listed} (load average {load:.1f})", highlight=False)
-            for what, value in found.items():
-                results[f"node_loss.{kind}.{what}"].append(value)
+    for kind in kinds:
+        with Cluster.up(NODES[kind]) as cluster:
+            for _ in range(faults):
+                found: dict[str, float] = {}
+                for prefix, start in systems.items():
+                    with start(cluster, kind) as subject:
+                        time.sleep(SETTLE_S)
+                        found |= {prefix + k: v for k, v in _inject(cluster, subject, kind).items()}
+                listed = ", ".join(f"{what} {value:.1f}" for what, value in found.items())
+                load = os.getloadavg()[0]
+                console.print(f"{kind}: {listed} (load average {load:.1f})", highlight=False)
+                for what, value in found.items():
+                    results[f"node_loss.{kind}.{what}"].append(value)
     return results
 
 
@@ -95,19 +98,23 @@ def _inject(cluster: Cluster, subject: Subject, kind: str) -> dict[str, float]:
 
 @contextmanager
 def _island(cluster: Cluster, kind: str) -> Iterator[Subject]:
-    user, has_actors = cluster.client(HEAD), kind != "relay_link"
+    user, is_link = cluster.client(HEAD), kind == "relay_link"
     status = user.call(work.launch_stored, NAME, 5 if kind == "both_relays" else 3, DISK)
-    writers = [user] if has_actors else [*map(cluster.client, work.voter_machines(status))]
-    if has_actors:
-        user.call(traffic.deploy, NAME, 2)
+    first, second = (user.call(traffic.machine_of_actor, NAME, r) for r in (COORDINATOR, DEPUTY))
+    writers = [*map(cluster.client, work.voter_machines(status))] if is_link else [user]
+    user.call(traffic.deploy, NAME, NODES[kind] if is_link else 2)
+    if is_link:
+        assert {first, second} <= {*user.call(traffic.hosts, NAME).values()}
     for writer in writers:
-        writer.call(traffic.begin, NAME, has_actors)
+        writer.call(traffic.begin, NAME)
 
     def pauses_s(since: float) -> dict[str, float]:
         each = [w.call(traffic.pauses_s, NAME, since, timeout_s=TIMEOUT_S) for w in writers]
-        return {f"{what}_s": max(pauses[what] for pauses in each) for what in each[0]}
+        found = {f"{what}_s": max(pauses[what] for pauses in each) for what in each[0]}
+        if is_link:
+            found["actors_from_deputy_s"] = each[writers.index(cluster.client(second))]["actors"]
+        return found
 
-    first, second = (user.call(traffic.machine_of_actor, NAME, r) for r in (COORDINATOR, DEPUTY))
     yield Subject((first, second), pauses_s, lambda: user.call(work.government_number, NAME))
     for writer in writers:
         writer.call(traffic.end, NAME)

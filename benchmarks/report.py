@@ -255,6 +255,7 @@ TARGETS = {
         Target("node_loss.second_loss.counters_s", "a second node cut → counters", "s", 5, True),
         Target("node_loss.both_relays.counters_s", "both relays cut → counters", "s", 5, True),
         Target("node_loss.both_relays.actors_s", "the same → actors", "s", 15, True),
+        Target("node_loss.relay_link.actors_s", "the relays' link cut → actors", "s", 5, True),
     )
 }
 
