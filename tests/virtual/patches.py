@@ -18,11 +18,13 @@ import pytest
 from paxos_ray.citizen import actor, endpoints, requests
 from paxos_ray.citizen.background import Background
 from paxos_ray.citizen.clock import TimeoutClock
+from paxos_ray.citizen.maintenance import QuotaWatch
 from paxos_ray.citizen.pace import PaceMeter
 from paxos_ray.citizen.snapshots import chunks, installer
 from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.client import event_loop
 from paxos_ray.coordinator.maintenance import metrics
+from paxos_ray.coordinator.maintenance.survey_events import SurveyEvents
 from paxos_ray.lines import local
 from paxos_ray.lines.server import LineServer, ServedLine
 from paxos_ray.serving import applied_log
@@ -57,6 +59,9 @@ def apply(patch: pytest.MonkeyPatch, loop: ProcessLoop, seed: int) -> None:
     patch.setattr("time.time", lambda: EPOCH_S + loop.time())
     patch.setattr("time.time_ns", lambda: int((EPOCH_S + loop.time()) * 1e9))
     patch.setattr(real_time, "monotonic", loop.time)
+    patch.setattr(real_time, "wall_time", lambda: EPOCH_S + loop.time())
+    for timed in (QuotaWatch, SurveyEvents):  # their default clocks were bound on import
+        patch.setattr(timed.__init__, "__defaults__", (loop.time,))
     replacements = {
         event_loop.shared_loop: lambda: loop,
         **_threads(patch),
