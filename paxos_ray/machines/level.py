@@ -393,3 +393,5 @@ class Feature:
     """A host that predates the level takes over no slots, unless it has joined again."""
     LEASE_DOWNTIME: Final = 23
     """Downtime counts toward a kept lease whose holder does not renew it afterward."""
+    DELAYED_LISTS: Final = 23
+    """A query lists a queue's delayed items."""

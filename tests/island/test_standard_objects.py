@@ -164,6 +164,8 @@ def test_a_handle_has_all_methods_of_its_machine(island: Island, machine: Any) -
     if machine.kind == "rate_limiter":
         del declared["claim"]  # only old logs contain it
         del declared["collect"], declared["report"]  # only the client's loop calls them
+    if machine.kind == "queue":
+        del declared["delayed"]  # only the live page calls it
     assert set(by_wire_name) == set(declared)
     assert all(verb.reads is (name in machine.queries) for name, verb in by_wire_name.items())
     assert all(inspect.getdoc(verb) for verb in by_wire_name.values())

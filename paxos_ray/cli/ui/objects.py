@@ -3,10 +3,12 @@
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
+from paxos_ray import PaxosError
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.sheets import (
     MAX_PARAMETER_LENGTH,
@@ -216,6 +218,10 @@ def _queue(request: Request) -> Sheet:
     size, ready, taken, limit, items, deliveries, dead = request.read(
         "size", "ready", "taken", "limit", ("peek", most), ("deliveries", most), ("dead", most)
     )
+    delayed: list[tuple[int, Any, int, int]] = []
+    if size > ready + taken:
+        with suppress(PaxosError):  # an earlier release can only count them
+            (delayed,) = request.read(("delayed", most))
     facts = {
         "Waiting": f"{ready:,}",
         "Delayed": f"{max(0, size - ready - taken):,}",
@@ -226,12 +232,8 @@ def _queue(request: Request) -> Sheet:
     taken_items = request.read(*(("item", id) for _, id, _, _ in deliveries))
     return request.sheet(
         facts,
-        first_rows(
-            "Waiting jobs",
-            ["ID", "Value", "Priority", "Attempts"],
-            [[str(id), code(value), _number(rank), str(tries)] for id, value, rank, tries in items],
-            "No waiting jobs.",
-        ),
+        _jobs("Waiting jobs", items),
+        *([_jobs("Delayed jobs, soonest first", delayed)] if delayed else []),
         first_rows(
             "Jobs in progress",
             ["ID", "Value", "Attempts", "Session"],
@@ -250,6 +252,11 @@ def _queue(request: Request) -> Sheet:
             "`paxos-ray queue dead` lists them all.",
         ),
     )
+
+
+def _jobs(title: str, items: list[tuple[int, Any, int, int]]) -> Table:
+    rows = [[str(id), code(value), _number(rank), str(tries)] for id, value, rank, tries in items]
+    return first_rows(title, ["ID", "Value", "Priority", "Attempts"], rows, "No waiting jobs.")
 
 
 def _lock(request: Request) -> Sheet:

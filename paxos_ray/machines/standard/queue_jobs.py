@@ -20,6 +20,7 @@ from paxos_ray.machines.standard.queue_items import (
     TAKEN,
     Item,
     Items,
+    public_item,
 )
 from paxos_ray.machines.standard.roles import Ends
 from paxos_ray.machines.values.argument_kinds import (
@@ -367,6 +368,12 @@ class Jobs[V = Any](Items[V]):
             A list of `(id, value, priority, attempts, reason)` tuples.
         """
         return [(id, *item) for id, item in first(self._dead.items(), most)]
+
+    @since(Feature.DELAYED_LISTS)
+    @query(most=POSITIVE)
+    def delayed(self, most: int) -> list[tuple[int, V, int, int]]:
+        """Like `peek`, but return delayed items in the order in which they become ready."""
+        return [public_item(id, self._items[id]) for _, id in first(self._delayed, most)]
 
     # -- the whole queue ----------------------------------------------------------------------
 

@@ -110,11 +110,14 @@ def test_pages_have_each_key_and_value_once(shop: Any, page: Page) -> None:
     assert page.all_pages("carts", "Dead messages") == [str(id + 1) for id in range(len(keys))]
 
 
-def test_a_queue_shows_its_waiting_taken_and_dead_jobs(shop: Any, page: Page) -> None:
+def test_a_queue_shows_its_waiting_delayed_taken_and_dead_jobs(shop: Any, page: Page) -> None:
     jobs = shop.queue("jobs", attempts=1)
     jobs.put_many(["bad", "slow", b"next"])
     jobs.bury(jobs.take().delivery, "no ink")
     jobs.take()
+    jobs.put_later("in two hours", 7_200_000)
+    jobs.put_later("in an hour", 3_600_000)
+    assert [row[0] for row in page.rows("jobs", "Delayed jobs, soonest first")] == ["5", "4"]
     assert page.rows("jobs", "Waiting jobs") == [["3", "b'next'", "0", "0"]]
     assert page.rows("jobs", "Jobs in progress")[0][:2] == ["2", "'slow'"]
     assert page.rows("jobs", "Dead jobs") == [["1", "'bad'", "1", "'no ink'"]]

@@ -86,6 +86,8 @@ def test_all_methods_are_tested(machine: type[Standard]) -> None:
     offers = {"await_offer", "confirm_offer"}  # see `test_offers`
     assert set(CHANGES[machine.kind]) == set(machine.changes) - offers
     unmodelled = {"page"} if machine is Map else set()  # it counts bytes: see `test_paging`
+    if machine.kind == "queue":
+        unmodelled = {"delayed"}  # only the live page uses it
     assert set(QUERIES[machine.kind]) == set(machine.queries) - unmodelled == READS[machine.kind]
 
 
