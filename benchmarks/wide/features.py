@@ -113,7 +113,7 @@ def _contend(bench: Bench, size: int, work: Callable[[], Awaitable[object]]) -> 
     return lambda: bench.runner.run(run())
 
 
-@row(3, REPEAT)
+@row(1, REPEAT)
 def semaphore_waiters(bench: Bench, size: int) -> Pair:
     """Let this many coroutines take turns with two permits."""
     permits = bench.island.semaphore(bench.new_name(), 2)
@@ -125,7 +125,7 @@ def semaphore_waiters(bench: Bench, size: int) -> Pair:
     return _contend(bench, size, work), partial(bench.repeat, 2 * size)
 
 
-@row(3, REPEAT)
+@row(1, REPEAT)
 def election_candidates(bench: Bench, size: int) -> Pair:
     """Let this many coroutines campaign at once, and resign as soon as they lead."""
     election = bench.island.election(bench.new_name())
