@@ -65,7 +65,7 @@ def plain(text: str, length: int = CELL_LENGTH) -> str:
 
 
 def name_text(name: str, length: int = CELL_LENGTH) -> str:
-    """Like `plain`, but quotes a name that would look like another one or like nothing."""
+    """Format a name or key, in quotes if it would look like another one or like nothing."""
     visible = _HIDDEN.sub("?", name[:length])
     is_clear = visible.isprintable() and not _UNCLEAR.search(visible)
     return plain(name, length) if is_clear else literal(name, length)

@@ -372,7 +372,7 @@ class Jobs[V = Any](Items[V]):
     @since(Feature.DELAYED_LISTS)
     @query(most=POSITIVE)
     def delayed(self, most: int) -> list[tuple[int, V, int, int]]:
-        """Like `peek`, but return delayed items in the order in which they become ready."""
+        """Return `(id, value, priority, attempts)` for the delayed items that are due first."""
         return [public_item(id, self._items[id]) for _, id in first(self._delayed, most)]
 
     # -- the whole queue ----------------------------------------------------------------------
