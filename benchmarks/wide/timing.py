@@ -24,7 +24,7 @@ from benchmarks.wide.bench import ISLAND, Bench
 from benchmarks.wide.rows import ROWS, Pair
 from tests.support.gateways import SECRET
 
-_LEAST_S = 0.1  # a shorter call is repeated for this long
+_LEAST_S = 0.05  # a shorter call is repeated for this long
 
 
 class Sample(NamedTuple):
@@ -70,8 +70,9 @@ def _serve(bench: Bench, answer: Callable[[object], None]) -> None:
     @cache
     def prepared(name: str, size: int) -> Pair:
         call, floor = ROWS[name].prepare(bench, size)
-        call()  # warms up
-        floor()
+        if size == ROWS[name].sizes[0]:  # this also warms up the larger size, which follows
+            call()
+            floor()
         return call, floor
 
     answer("ready")
