@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
+from itertools import accumulate
 
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
@@ -83,8 +84,8 @@ class EventFeed:
         self.ring = EventRing(limit)
         """The events. Other code only reads the ring's attributes."""
         self._lock = threading.Lock()
-        # Only one waiting call searches at a time. Otherwise, the thread that applies entries would
-        # have to wait for each of them to take its turn with the GIL.
+        # Only one thread searches at a time. Otherwise, the thread that applies entries would have
+        # to wait for each of them to take its turn with the GIL. The loop must not queue with them.
         self._search_lock = threading.Lock()
         self._loop_lock = asyncio.Lock()  # one search per iteration, so that pulses get through
         self._waiters: dict[str, _Waiter] = {}
@@ -193,15 +194,18 @@ class EventFeed:
             limit_s = min(limit_s, CROWDED_WAIT_S)
         waiter = _Waiter()
         with closing(self._searches(watcher, requests, limit_s, waiter)) as searches:
-            while not isinstance(outcome := next(searches), tuple):
+            while True:
+                with self._search_lock:
+                    if isinstance(outcome := next(searches), tuple):
+                        return outcome
                 waiter.woken.wait(outcome)
-            return outcome
 
     def has_backlog(self, requests: Sequence[EventRequest]) -> bool:
         """Return whether these requests have too many events to search for `wait_in_loop`."""
+        views = (self.ring.sight(request.since, request.object) for request in requests)
+        totals = accumulate(group.weight for view in views for group in view.groups)
         with self._lock:
-            views = [self.ring.sight(request.since, request.object) for request in requests]
-        return sum(group.weight for view in views for group in view.groups) > MAX_LOOP_BACKLOG_BYTES
+            return any(total > MAX_LOOP_BACKLOG_BYTES for total in totals)
 
     async def wait_in_loop(
         self, watcher: str, requests: Sequence[EventRequest], limit_s: float
@@ -253,11 +257,10 @@ class EventFeed:
                 for request in requests
             ]
         found, left = [], MAX_ANSWER_BYTES
-        with self._search_lock:
-            for request, view in zip(requests, views, strict=True):
-                picked = view.pick(request.key_filter, min(request.size, left))
-                left = max(0, left - picked.weight)
-                found.append(picked)
+        for request, view in zip(requests, views, strict=True):
+            picked = view.pick(request.key_filter, min(request.size, left))
+            left = max(0, left - picked.weight)
+            found.append(picked)
         return tuple(found)
 
     @contextmanager

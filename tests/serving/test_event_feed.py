@@ -279,6 +279,34 @@ def test_the_loop_does_other_work_between_the_calls_that_an_event_wakes() -> Non
     asyncio.run(main())
 
 
+def test_the_loop_does_not_wait_for_a_thread_that_searches() -> None:
+    feed, is_searching, may_end = new_feed(), threading.Event(), threading.Event()
+
+    class SlowKey:
+        def __eq__(self, other: object) -> bool:
+            is_searching.set()
+            return may_end.wait()
+
+    put(feed, 1, value="first")
+    with ThreadPoolExecutor() as pool:
+        pool.submit(feed.wait, "slow", [want(0, keys=[SlowKey()])], 0)
+        try:
+            assert is_searching.wait(SOON_S)
+            call = pool.submit(asyncio.run, feed.wait_in_loop("me", [want(0)], 0))
+            (found,) = call.result(SOON_S)
+        finally:
+            may_end.set()
+    assert [value for *_, value in found.events] == ["first"]
+
+
+def test_the_check_for_a_backlog_stops_at_the_first_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    feed = new_feed()
+    put(feed, 1, value=bytes(event_feed.MAX_LOOP_BACKLOG_BYTES * 2 // 3))
+    monkeypatch.setattr(feed.ring, "sight", sight := Mock(wraps=feed.ring.sight))
+    assert feed.has_backlog([want(0)] * 10) and sight.call_count == 2
+    assert not feed.has_backlog([want(0), want(1)])
+
+
 def test_a_cancelled_call_leaves_no_subscription() -> None:
     feed = new_feed()
     waiting = feed.wait_in_loop("me", [want(0)], 2 * SOON_S)
