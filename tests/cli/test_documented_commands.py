@@ -39,7 +39,12 @@ NOT_RUN = {
 }
 """Patterns for the beginning of a command, with the reason and any test of a similar command."""
 
-ADDED = {"log": "--count=1", "map watch": "--count=1", "storage erase": "--yes"}
+ADDED = {
+    "log": "--count=1",
+    "map watch": "--count=1",
+    "storage erase": "--yes",
+    "shutdown": "--yes",
+}
 """Options in place of the user's Ctrl-C, or answer."""
 
 NEED_NO_ISLAND = ("archive", "verify", "replay", "storage ls")
