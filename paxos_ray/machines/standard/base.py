@@ -23,7 +23,7 @@ from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.method_spec import CHANGE_MARK, QUERY_MARK, MethodSpec
 from paxos_ray.machines.standard.roles import Action, Arguments, Role
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.machines.values.limits import heft_of
+from paxos_ray.machines.values.limits import VALUE_BYTES, heft_of, memory_of
 
 MAX_ENDED_PER_ENTRY = 1_000
 """The maximum number of leases or session holdings that an object ends before one entry.
@@ -236,6 +236,18 @@ Owners = dict[tuple[int, ...], dict[str, None]]
 def check_quota(context: Context) -> None:
     """Raise `IslandFull` unless the current call is allowed to grow the state."""
     if not context.may_grow:
+        raise island_full()
+
+
+def check_replacement(context: Context, old: Any, new: Any) -> None:
+    """Raise `IslandFull` if the current call may not grow the state, and `new` is larger."""
+    if context.may_grow:
+        return
+    # A number's digits have no heft, but can hold a large map's value. A few more are harmless.
+    counts_digits = context.level >= Feature.INLINE_VALUES
+    if heft_of(new) > heft_of(old) or (
+        counts_digits and memory_of(new) > memory_of(old) + VALUE_BYTES
+    ):
         raise island_full()
 
 

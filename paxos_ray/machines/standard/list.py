@@ -5,15 +5,15 @@ from dataclasses import replace
 from typing import Any, Final, cast
 
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import OutOfRange, island_full
+from paxos_ray.machines.errors import OutOfRange
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard import roles
-from paxos_ray.machines.standard.base import Standard, check_quota
+from paxos_ray.machines.standard.base import Standard, check_quota, check_replacement
 from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.values.argument_kinds import INTEGER, PLAIN, SEVERAL, maybe
-from paxos_ray.machines.values.limits import all_plain, heft_of
+from paxos_ray.machines.values.limits import all_plain
 from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
 from paxos_ray.machines.values.reprs import describe_number
 
@@ -115,8 +115,7 @@ class List[V = Any](Standard):
         """
         number = self._number(index)
         (before,) = self._rows[number]
-        if not context.may_grow and heft_of(value) > heft_of(before):
-            raise island_full()
+        check_replacement(context, before, value)
         self._rows[number] = (value,)
         context.publish(("set", number - self._first, value))
         return before

@@ -15,6 +15,7 @@ from paxos_ray.machines.standard.base import (
     PAGE_BYTES,
     PAGE_ENTRIES,
     Standard,
+    check_replacement,
     ending_limit,
     first,
     natural,
@@ -191,7 +192,9 @@ class Map[V = Any](Standard):
         """
         row = self._rows.get(key)
         if not context.may_grow and not (ephemeral and heft_of((key, value)) <= _SMALL_BYTES):
-            _refuse_growth(row, value)
+            if row is None:
+                raise island_full()
+            check_replacement(context, row[0], value)
         version = self._revision + 1
         created = version if row is None else row[2]
         expires = stamp_after(context, ttl_ms)
@@ -270,8 +273,7 @@ class Map[V = Any](Standard):
         row = self._rows.get(key)
         if row is None or not same(row[0], expected):
             return False
-        if not context.may_grow:
-            _refuse_growth(row, new)
+        check_replacement(context, row[0], new)
         self._revise(context, key, row, new)
         return True
 
@@ -749,12 +751,6 @@ def _compare_holds(row: Row | None, field: str, operator: str, operand: Any) -> 
         return ((row is not None) is operand) is (operator == "==")
     number = 0 if row is None else row[1] if field == "version" else row[2]
     return _OPERATORS[operator](number, operand)
-
-
-def _refuse_growth(row: Row | None, value: Any) -> None:
-    """Raise `IslandFull` unless the value replaces one that is at least as large."""
-    if row is None or heft_of(value) > heft_of(row[0]):
-        raise island_full()
 
 
 def _resolve_call(call: Any) -> tuple[Callable[..., Any], bool, tuple[Any, ...]]:

@@ -173,7 +173,7 @@ def heft_of(value: Any, most: float = inf) -> int:
 
 
 def memory_of(value: Any) -> int:
-    """Estimate the size of a plain value in bytes, for process-local limits.
+    """Estimate the size of a plain value in bytes.
 
     Unlike `heft_of`, this counts the digits of large integers and decimals, until they exceed
     `MAX_BYTES`.

@@ -48,6 +48,7 @@ def full() -> Shop:
     [
         ("map.put", "new", 1),
         ("map.put", "key", "longer"),
+        ("map.put", "key", 1 << 8_000),  # as in a large map's inline value
         ("map.put", "new", BLOB, None, True),
         ("map.increment", "new"),
         ("map.compare_and_set", "key", "value", "longer"),
@@ -55,6 +56,7 @@ def full() -> Shop:
         ("list.extend", [1, 2]),
         ("list.appendleft", 1),
         ("list.set", 0, "longer"),
+        ("list.set", 0, 1 << 8_000),
         ("set.add_many", ["value", 1]),
         ("queue.put_many", [1]),
         ("queue.request_kept", 1, 0, None, 100),
@@ -85,6 +87,12 @@ def test_everything_else_continues(full: Shop) -> None:
         full.call("add", 1)
     pass_time(full.replica)
     assert full.replica.query("map", "get", ("late",)) == BLOB
+
+
+def test_an_ordinary_number_can_replace_a_smaller_one(full: Shop) -> None:
+    for number in (0, 1 << 128):
+        call(full, "map.put", "key", number)
+    assert full.replica.query("map", "get", ("key",)) == 1 << 128
 
 
 def test_a_rejected_call_keeps_its_key_and_an_applied_one_its_result(full: Shop) -> None:
