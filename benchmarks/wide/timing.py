@@ -25,6 +25,8 @@ from benchmarks.wide.rows import ROWS, Pair
 from tests.support.gateways import SECRET
 
 _LEAST_S = 0.05  # a shorter call is repeated for this long
+_WARM_UP_CALLS = 6  # a host watches a workflow's first five runs for mistakes, which slows them
+_WARM_UP_S = 0.5
 
 
 class Sample(NamedTuple):
@@ -71,7 +73,10 @@ def _serve(bench: Bench, answer: Callable[[object], None]) -> None:
     def prepared(name: str, size: int) -> Pair:
         call, floor = ROWS[name].prepare(bench, size)
         if size == ROWS[name].sizes[0]:  # this also warms up the larger size, which follows
-            call()
+            began = perf_counter()
+            for _ in range(_WARM_UP_CALLS):
+                if perf_counter() - began < _WARM_UP_S:
+                    call()
             floor()
         return call, floor
 
