@@ -712,8 +712,7 @@ class ActorHandle[T](ClassHandle[T]):
     `OutcomeUnknown`, the call is applied at most once, possibly after later calls.
 
     On a full island, a call that would grow its actor's state raises `IslandFull`, and a message
-    that would do so waits. The host logs a warning if a method that reruns after an error or crash
-    makes a mutating call without an idempotency key.
+    that would do so waits.
 
     #### Message validation
 

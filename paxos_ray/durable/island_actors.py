@@ -213,8 +213,8 @@ class IslandActors(IslandObjects):
         A deployed class that a method imports in its body is the same class that state and
         arguments use, but `importlib.import_module` returns a second copy.
 
-        After Python's minor version changes, actor state is kept, but a pickled class's hosts do
-        not start until you pass the class again, along with any migrations that actors still need.
+        After Python's minor version changes, code that was stored without its source text does not
+        run until you pass the class again, along with any migrations that actors still need.
 
         #### Migrations
 

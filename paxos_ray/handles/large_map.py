@@ -255,7 +255,9 @@ class LargeMap(Comparable):
         return self._map.count(self._prefix, timeout_s=timeout_s)
 
     def sizes(self, prefix: str = "", *, timeout_s: Duration | None = None) -> dict[str, int]:
-        """Return the size of each key's value in bytes, in key order.
+        """Return the stored size of each key's value in bytes, in key order.
+
+        This is the size of the value's pickle, with a header and padding of up to about 128 bytes.
 
         Args:
             prefix: Include only keys that start with this prefix. By default, includes all keys.

@@ -312,8 +312,7 @@ class IslandStatus:
     - Slots have no host, which is briefly normal while hosts are being replaced. After a first
       deployment, a restart, a restore or a `release`, this alarm is delayed by two minutes.
     - The hosts have lost the environment of the job that deployed them.
-    - On an embedded island, a group is missing a variable from its env file, or two groups need
-      different values for one variable.
+    - On an embedded island, a group is missing a variable from its env file.
     - A client is waiting for a group whose class the worker has not passed.
 
     #### Alarms about the island
