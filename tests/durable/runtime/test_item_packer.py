@@ -156,9 +156,9 @@ def test_a_commit_is_rejected_if_the_loan_of_its_pack_has_ended(island, blocks, 
     blocks["a"].write(KEYS, 0)
     uploaded.append(lose_a_pack)
     assert blocks["a"].write(KEYS, 1) == 2 and not uploaded
-    island.kill_hosts()
-    assert blocks["a"].digest() == expected(dict.fromkeys(KEYS, 1))
     until(lambda: references(island) == len(pack_sizes(island)))
+    island.kill_hosts()  # its loans would last as long as its session
+    assert blocks["a"].digest() == expected(dict.fromkeys(KEYS, 1))
 
 
 def test_a_turn_that_is_cancelled_after_its_upload_leaves_nothing(island, blocks, uploaded):
