@@ -142,9 +142,33 @@ def ragged_tables():
     return tables
 
 
+def nested_records():
+    """Return lists of records that contain other values, with and without an odd row."""
+    shared = {"a": ["b"]}
+    fields = [
+        lambda n: ["a"] * (n % 3),
+        lambda n: {"b": n, "a": (n, [n])},
+        lambda n: {f"k{n // 4}": n},
+        lambda n: {f"{n // 16}.{key}": n for key in range(30)},
+        lambda n: Mutable({"a": n}, Mutable(n)),
+        lambda n: {"a": Mutable({"a": n}), "b": Mutable({"a": -n})},
+        lambda n: (Color.RED, Decimal(n), date(2020, 1, 1 + n % 9), Text("x" * 2000)),
+        lambda n: ["x" * 1000] * (495 + n % 9) if n < 16 else [],
+        lambda n: shared,
+        lambda n: (None, {}, {"a": n}, [n])[n % 4],
+        lambda n: [Mutable(n), n, {"a": [Mutable(-n)]}][: n % 4],
+    ]
+    lists = []
+    for make in fields:
+        rows = [Mutable(make(n), n) for n in range(50)]
+        odd = None, Mutable(shared), Mutable(rows[0], rows[-1])
+        lists += rows, rows * 6, *([*rows[:20], row, *rows[20:]] for row in odd)
+    return lists
+
+
 def all_families(seeds):
     """Return the fixed families, and one for each seed."""
-    return [tangles(), look_alikes(), ragged_tables(), *map(family, range(seeds))]
+    return [tangles(), look_alikes(), ragged_tables(), nested_records(), *map(family, range(seeds))]
 
 
 def tangles():

@@ -1,6 +1,6 @@
 """Digests encode large arguments by columns. They must agree with 0.18, which walked them."""
 
-from itertools import combinations
+from itertools import combinations, repeat
 from pathlib import Path
 
 import pytest
@@ -83,6 +83,29 @@ def test_plain_rows_are_not_walked(record, monkeypatch):
     assert len(walked) < 100
 
 
+@pytest.mark.parametrize(
+    "inner", [lambda n: [n], lambda n: {f"{n % 3}": n}, lambda n: [Mutable(n)] * (n % 3), Mutable]
+)
+def test_only_the_neighbors_of_an_odd_row_are_walked(inner, monkeypatch):
+    walked, part = [], FieldReader._part
+    monkeypatch.setattr(FieldReader, "_part", lambda *a: walked.append(a) or part(*a))
+    rows = [Mutable(number, inner(number)) for number in range(1024)]
+    rows[500] = Mutable({1})
+    assert FieldReader(None).read(rows)
+    assert len(walked) < 64
+
+
+def test_columns_and_the_walk_cache_the_same_values(monkeypatch):
+    def read(value):
+        reader = FieldReader(None)
+        return list(reader.read(value).items()), reader._parts_read, set(reader._large)
+
+    values = [value for members in all_families(SEEDS) for value in members]
+    by_columns = list(map(read, values))
+    monkeypatch.setattr(FieldReader, "_runs", lambda _, values: zip(values, repeat(None)))
+    assert by_columns == list(map(read, values))
+
+
 def test_remembered_fields_follow_every_change():
     rows = [Mutable(number, bytearray(1)) for number in range(20)]
     changes = [
@@ -130,5 +153,5 @@ def test_models_get_the_same_digests_from_columns_and_from_the_walk(is_frozen, l
 
     by_columns = digests()
     monkeypatch.setattr(ColumnEncoder, "encode", lambda *_: None)
-    monkeypatch.setattr(FieldReader, "_flat_records", lambda *_: None)
+    monkeypatch.setattr(FieldReader, "_runs", lambda _, values: zip(values, repeat(None)))
     assert by_columns == digests()

@@ -161,7 +161,7 @@ def digest_of(value: Any, version: int = Version.FIRST, seen: Seen | None = None
 
 
 def digests_of_atoms(values: Column) -> list[str]:
-    """Return `digest_of` each value. Their types must be among the `ATOMS`."""
+    """Return `digest_of` each value. They must be `ATOMS` or sequences of them."""
     encodings = _Columns(Seen(), Version.FIRST).column(values)
     return [blake2b(encoded, digest_size=8).hexdigest() for encoded in encodings]
 
