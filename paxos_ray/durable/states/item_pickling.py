@@ -11,7 +11,6 @@ and functions. One `ItemReducer` therefore writes all the items of a collection.
 import copyreg
 import pickle
 import sys
-from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, lru_cache, partial
 from hashlib import blake2b
@@ -51,38 +50,6 @@ class _CodeKey(NamedTuple):
     code: bytes
 
 
-class _ItemLoader:
-    """Loads a collection's items of one version, keeping only what it learns about classes."""
-
-    def __init__(self, new_loader: Callable[[], StateLoader]) -> None:
-        self._new_loader = new_loader
-        self._reusable: StateLoader | None = None
-        self._changed_names: set[bytes] = set()  # as they appear in a pickle
-
-    def load(self, packed: bytes, is_complete: bool) -> tuple[Any, StateLoader]:
-        """Return an item, and the loader that has the notes about it."""
-        load = StateLoader.load_complete if is_complete else StateLoader.load
-        if self._changed_names and any(name in packed for name in self._changed_names):
-            loader = self._new_loader()
-            loader.skip_fast_attempt()
-            try:  # if nothing is converted, the name was only a string: load the item as usual
-                value = load(loader, packed)
-                if loader.has_converted:
-                    return value, loader
-            except Exception as error:
-                if isinstance(error, TurnCancelled) or loader.has_converted:
-                    raise
-        loader, self._reusable = self._reusable or self._new_loader(), None
-        may_discard = loader.is_reusable  # false if objects have finalizers
-        value = load(loader, packed)
-        if loader.is_reusable:
-            self._reusable = loader
-        elif may_discard:
-            for name in map(str.encode, loader.converted_names()):
-                self._changed_names.add(bytes([len(name) % 256]) + name + pickle.MEMOIZE)
-        return value, loader
-
-
 class ItemPickler:
     """The `ItemCodec` of a deployment."""
 
@@ -107,10 +74,11 @@ class ItemPickler:
                 value = pickle.loads(item.packed)
             else:
                 key = table, item.version
-                items = loaders.pop(key, None) or self._loader(item, table, is_copy=False)
+                loader = loaders.pop(key, None) or self._loader(item, table, is_copy=False)
                 with home.set(self._client):
-                    value, loader = items.load(item.packed, is_complete=not migration)
-                loaders[key] = items
+                    value = (loader.load if migration else loader.load_complete)(item.packed)
+                if loader.is_reusable:
+                    loaders[key] = loader
                 if migration is not None:
                     migration.take_over(loader)
                 elif item.version < self._class.types.since:
@@ -133,12 +101,11 @@ class ItemPickler:
         classes: dict[str, bytes] = {}
         pickler = based_on_cloudpickle(ItemReducer)(self._class.catalogue, self._class.reducer)
         trial: StateLoader | None = None
-        loaders: dict[int, _ItemLoader] = {}  # by version
         try:
             with home.set(self._client):
                 for key, value in table.touched.items():
                     packed, used = pickler.pack(value)
-                    if self._is_unchanged(table, key, packed, is_query, pickler, loaders):
+                    if self._is_unchanged(table, key, packed, is_query, pickler):
                         continue
                     changed[key] = packed
                     if used is not None:  # test-load it while the call can still be rolled back
@@ -155,20 +122,14 @@ class ItemPickler:
         new_classes = {key: code for key, code in classes.items() if not table.exists(key)}
         return changed | new_classes
 
-    def _loader(self, item: StoredItem, table: ItemTable, is_copy: bool) -> _ItemLoader:
+    def _loader(self, item: StoredItem, table: ItemTable, is_copy: bool) -> StateLoader:
         def code_of(key: str) -> bytes:
             return table.stored(key).packed if table.exists(key) else b""
 
-        return _ItemLoader(partial(self._class.loader, item.version, is_copy, code_of))
+        return self._class.loader(item.version, is_copy, code_of)
 
     def _is_unchanged(
-        self,
-        table: ItemTable,
-        key: str,
-        packed: bytes,
-        is_query: bool,
-        pickler: ItemReducer,
-        loaders: dict[int, _ItemLoader],
+        self, table: ItemTable, key: str, packed: bytes, is_query: bool, pickler: ItemReducer
     ) -> bool:
         """Return whether an item still has its stored value.
 
@@ -183,9 +144,8 @@ class ItemPickler:
         if old.version == self.version and old.packed == packed:
             return True
         with suppress(Exception):  # the old item may be incompatible with the code
-            if old.version not in loaders:
-                loaders[old.version] = self._loader(old, table, is_copy=True)
-            before, loader = loaders[old.version].load(old.packed, is_complete=True)
+            loader = self._loader(old, table, is_copy=True)
+            before = loader.load_complete(old.packed)
             if loader.has_converted and not is_query:  # a field may have been set to its default
                 table.has_outdated = True
                 return False

@@ -78,14 +78,6 @@ class StateLoader(RowMatcher):
         """Whether no pickle so far needed matching, which leaves notes that apply only to it."""
         return self._fast
 
-    def skip_fast_attempt(self) -> None:
-        """Match fields from the start, for a pickle that is expected to need it."""
-        self._fast = False
-
-    def converted_names(self) -> list[str]:
-        """Return the names of the classes whose fields or members differ from the pickle's."""
-        return [cls.__qualname__ for cls in self._old]
-
     def _find_class(self, module: str, name: str) -> Any:
         if (module, name) == HANDLE_LOADER:
             if self._is_copy:

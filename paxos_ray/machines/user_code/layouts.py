@@ -67,8 +67,6 @@ class Layout(NamedTuple):
 
     def without_digests(self) -> Layout:
         """Return the layout as releases before 0.16 computed it."""
-        if not self.members:
-            return self
         plain = tuple((name, value) for name, value in self.members if not is_digest(value))
         return self._replace(members=plain)
 
