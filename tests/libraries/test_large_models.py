@@ -161,7 +161,11 @@ def test_a_slice_of_an_arrow_table_stores_only_its_rows(island, traffic, boxes, 
     assert box.get("len(self.it)") == 10
     island.kill_hosts()
     expected.run(code)
-    assert box.get("self.it").equals(expected.it)
+    # Once Ray has started, its own pickler handles a returned table, and rejects string views.
+    assert box.get("self.it.schema, self.it.to_pylist()") == (
+        expected.it.schema,
+        expected.it.to_pylist(),
+    )
 
 
 def test_a_slice_in_a_collection_stores_only_its_rows(boxes):
