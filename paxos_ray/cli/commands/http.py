@@ -367,9 +367,8 @@ def _application(routes: APIRouter, group: str, token: bytes | None) -> ASGIApp:
         )
 
     # FastAPI's docs pages load third-party scripts, which could then access this server.
-    app = FastAPI(
-        title=group, docs_url=None, redoc_url=None, exception_handlers={404: refuse, 405: refuse}
-    )
+    app = FastAPI(title=group, openapi_url=None, exception_handlers={404: refuse, 405: refuse})
+    app.add_api_route("/openapi.json", app.openapi, include_in_schema=False)
     schemes = [] if token is None else [Depends(HTTPBearer())]  # for OpenAPI
     app.include_router(routes, prefix=f"/{group}", dependencies=schemes)
     return ending_cleanly(Guard(app, token))
