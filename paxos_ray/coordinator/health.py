@@ -73,7 +73,7 @@ def health_of(island: str, report: IslandReport) -> tuple[Health, str]:
     """Return the island's health and a sentence that explains it."""
     health, reason = _own_health(island, report)
     if report.is_visited:
-        # A command reports at once, even before it has become the leader.
+        # A command reports immediately, even before it has become the leader.
         is_down = health == "down" and report.progress.government is not None
         return ("down", f"{NO_PROGRAM} {reason}") if is_down else ("degraded", NO_PROGRAM)
     if not report.head_silent_s:
@@ -150,7 +150,8 @@ def _why_degraded(
 
 def why_too_small(report: IslandReport) -> str | None:
     """Say how many replicas are ready, if they are fewer than the target."""
-    government, wanted = report.progress.government, report.progress.target.citizens
+    government = report.progress.government
+    wanted = report.progress.target.citizens
     ready = len(government.acclimated) if government else 0
     return f"Only {ready} of {wanted} replicas are ready." if ready < wanted else None
 

@@ -113,7 +113,8 @@ class _Live:
         """Return the groups that have runs, and the tables for `object` or the first group."""
         monitor = self._monitor(island)
         monitor.refresh()
-        known, viewer = monitor.knowledge(), monitor.objects().viewer
+        known = monitor.knowledge()
+        viewer = monitor.objects().viewer
         wanted = from_parameter(object)
         statuses = viewer.statuses()
         groups = {each.name: each for each in statuses if each.runs or each.name == wanted}
@@ -152,7 +153,8 @@ class _Live:
         """
         monitor, name = self._monitor(island), from_parameter(object)
         monitor.refresh()
-        known, viewer = monitor.knowledge(), monitor.objects().viewer
+        known = monitor.knowledge()
+        viewer = monitor.objects().viewer
         if name:
             kind = viewer.describe(name)["kind"]
             start = from_parameter(start)

@@ -44,7 +44,9 @@ def _card(viewer: Viewer, status: IslandStatus) -> dict[str, Any] | None:
     lists. It is None if there are no such runs. For an embedded island, a short table is padded
     with runs in the other states.
     """
-    all_states, is_stopped, read_at = is_embedded(status), has_stopped(status), time.time()
+    all_states = is_embedded(status)
+    is_stopped = has_stopped(status)
+    read_at = time.time()
     counts = [
         link(
             f"{group.runs[state]:,} {state_text(state, is_stopped)} in {group.name}",

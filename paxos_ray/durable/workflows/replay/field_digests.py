@@ -158,7 +158,8 @@ class FieldReader:
         except Exception:  # noqa: BLE001 - it may be too deep, or a step may be mutating it
             return {}
         finally:
-            self._seen, self._counted = {}, {}
+            self._seen = {}
+            self._counted = {}
 
     def _has_any(self, argument: Any) -> bool:
         """Return whether an argument has content that the step's identity does not cover."""
