@@ -26,7 +26,8 @@ from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome, TurnKind
 from paxos_ray.durable.runtime.activations import Activations
-from paxos_ray.durable.runtime.diagnostics.step_changes import Role, StepWatch
+from paxos_ray.durable.runtime.diagnostics.object_snapshots import Role
+from paxos_ray.durable.runtime.diagnostics.step_changes import StepWatch
 from paxos_ray.durable.runtime.diagnostics.watched_activations import (
     WatchedActivations,
     effect_of,

@@ -13,7 +13,8 @@ from typing import Any, Final, NamedTuple, override
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.runtime.activations import Activations
-from paxos_ray.durable.runtime.diagnostics.step_changes import Role, StepWatch, may_share
+from paxos_ray.durable.runtime.diagnostics.object_snapshots import Role
+from paxos_ray.durable.runtime.diagnostics.step_changes import StepWatch, may_share
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.workflows.activation.effects import Effects

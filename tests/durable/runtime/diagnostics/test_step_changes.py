@@ -10,8 +10,8 @@ import pytest
 
 import paxos_ray
 from paxos_ray import NotDeterministic, context, step, testing
-from paxos_ray.durable.runtime.diagnostics import step_changes
-from paxos_ray.durable.runtime.diagnostics.step_changes import Snapshot
+from paxos_ray.durable.runtime.diagnostics import object_snapshots
+from paxos_ray.durable.runtime.diagnostics.object_snapshots import Snapshot
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S, until
@@ -290,7 +290,7 @@ def test_many_objects_are_watched_like_a_few(how, is_mixed, monkeypatch):
     if is_mixed:
         rows += rows, rows[7], 1, *(each() for each, _, _ in ROW_CHANGES.values())
     by_columns, limited = snapshot_of(rows), snapshot_of(rows, 0)
-    monkeypatch.setattr(step_changes, "MIN_ITEMS", 1000)
+    monkeypatch.setattr(object_snapshots, "MIN_ITEMS", 1000)
     walked = snapshot_of(rows)
     assert by_columns.places == limited.places == walked.places
     assert by_columns.size == walked.size
