@@ -126,6 +126,7 @@ class HealthEvents:
         self._alarms: dict[str, float] = {}  # when each recorded alarm was last seen
         self._new_alarms: dict[str, float] = {}  # when each unrecorded alarm was first seen
         self._health: tuple[Health, float] = "healthy", clock()  # the health and when it began
+        self._progress_at = -inf  # when the progress of a growing island was last recorded
         self._failures = FailureEvents(island, events)
 
     def resume(self) -> None:
@@ -192,8 +193,10 @@ class HealthEvents:
             is_due = waited_s >= (PLANNED_CHANGE_S if is_planned else UNHEALTHY_AFTER_S)
             is_growing = is_planned and underway and reason == why_too_small(report)
             if is_due and is_growing and waited_s < GROWING_S:
-                text = f"The island is still growing: {'; '.join(underway)}."
-                self._events.record("scaling", "info", text, id=f"growing {wall_time // 60:.0f}")
+                if now - self._progress_at >= PLANNED_CHANGE_S:
+                    self._progress_at = now
+                    text = f"The island is still growing: {'; '.join(underway)}."
+                    self._events.record("scaling", "info", text)
                 return
         if is_due:
             self._events.record(health, _SEVERITIES[health], f"The island is {health}. {reason}")

@@ -221,13 +221,17 @@ def test_growing_is_no_event_of_health_unless_it_takes_long() -> None:
     assert scene.show(report(wanted=5), 60) == ["degraded"]
 
 
-def test_an_island_that_is_adding_citizens_reports_its_progress() -> None:
+def test_an_island_that_is_adding_citizens_reports_its_progress_once_a_minute(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    caplog.set_level("INFO", "paxos_ray")
     scene, small = Scene(IslandEvent(time.time(), "scaling", "info", "")), report(wanted=5)
     growing = replace(small, progress=replace(small.progress, underway=("d is starting",)))
     assert scene.show(growing, 30) == []
     assert scene.show(growing, 60) == ["scaling"]
     assert scene.log.known.events[-1].text == "The island is still growing: d is starting."
-    assert scene.show(growing, 600) == ["degraded"]
+    assert caplog.text.count("still growing") == 1
+    assert scene.show(growing, 600) == ["scaling"] * 8 + ["degraded"]
 
 
 def test_restarted_citizens_and_lost_nodes() -> None:
