@@ -27,8 +27,6 @@ PUBLIC |= {"paxos_ray.http.waiting"}
 PUBLIC |= {"paxos_ray.own_release"}
 # The live page also shows what programs have no use for.
 PUBLIC |= {"paxos_ray.island.viewer"}
-# The status is recognized as that of a stopped island by its wording.
-PUBLIC |= {"paxos_ray.wire.events"}
 # The status words different releases as a renewal does.
 PUBLIC |= {"paxos_ray.island.releases"}
 # The commands word a kept feature level with their own options.

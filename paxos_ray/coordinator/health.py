@@ -28,7 +28,6 @@ from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.values.reprs import byte_size
 from paxos_ray.wire.events import (
     LOST_COORDINATOR,
-    NO_PROGRAM,
     Alarm,
     AlarmKind,
     counted,
@@ -73,9 +72,12 @@ def health_of(island: str, report: IslandReport) -> tuple[Health, str]:
     """Return the island's health and a sentence that explains it."""
     health, reason = _own_health(island, report)
     if report.is_visited:
+        stop = "No program is running the island, so its runs and timers are waiting."
         # A command reports immediately, even before it has become the leader.
-        is_down = health == "down" and report.progress.government is not None
-        return ("down", f"{NO_PROGRAM} {reason}") if is_down else ("degraded", NO_PROGRAM)
+        if health == "down" and report.progress.government is not None:
+            return "down", f"{stop} {reason}"
+        why = _alarm_or_loss(island, report)
+        return "degraded", f"{stop} {why}" if why else stop
     if not report.head_silent_s:
         return health, reason
     head = "The Ray head is down or unreachable, so no process can be started or replaced."
@@ -132,12 +134,7 @@ def _why_degraded(
             return f"Replica {silent[0]} is not responding, but the others are serving."
         names = ", ".join(silent[:_MAX_NAMED]) + (", …" if len(silent) > _MAX_NAMED else "")
         return f"{len(silent)} replicas are not responding ({names}), but the others are serving."
-    if alarms := degrading_alarms_in(island, report):
-        more = f" There are {len(alarms)} alarms." if len(alarms) > 1 else ""
-        return sentence(alarms[0].text.partition(". ")[0]) + more
-    if report.lost_values:
-        return f"It has lost {counted(report.lost_values, 'large value')}."
-    if why := why_too_small(report):
+    if why := _alarm_or_loss(island, report) or why_too_small(report):
         return why
     if report.is_embedded:  # its hosts start on demand or raise an alarm
         return None
@@ -145,6 +142,15 @@ def _why_degraded(
         if (group := status_of(name, summary)).running_hosts < group.wanted_hosts:
             wanted_hosts = counted(group.wanted_hosts, "host")
             return f"Group {name!r} is running on {group.running_hosts} of {wanted_hosts}."
+    return None
+
+
+def _alarm_or_loss(island: str, report: IslandReport) -> str | None:
+    if alarms := degrading_alarms_in(island, report):
+        more = f" There are {len(alarms)} alarms." if len(alarms) > 1 else ""
+        return sentence(alarms[0].text.partition(". ")[0]) + more
+    if report.lost_values:
+        return f"It has lost {counted(report.lost_values, 'large value')}."
     return None
 
 

@@ -376,6 +376,7 @@ class IslandStatus:
     level: int | None = None
     keeps_level: bool = False
     alarm_kinds: tuple[str, ...] = ()
+    _is_stopped: bool = field(default=False, repr=False)  # only the commands read it
 
     @property
     def leader(self) -> CitizenStatus | None:
@@ -479,6 +480,7 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
         label_selector=dict(progress.settings.label_selector),
         level=report.level,
         keeps_level=report.keeps_level,
+        _is_stopped=report.is_visited,
         **report.size._asdict(),
     )
 

@@ -305,9 +305,6 @@ UNREACHABLE_HEAD: Final = "the unreachable head"
 
 LOST_COORDINATOR: Final = "the lost coordinator"
 
-NO_PROGRAM: Final = "No program is running the island, so its runs and timers are waiting."
-"""Starts the health reason of an embedded island that only a command has opened."""
-
 
 def disk_alarm_name(address: str) -> str:
     """Return the name of the alarm about the disk of the node at this address."""

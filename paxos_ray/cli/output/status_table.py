@@ -22,7 +22,6 @@ from paxos_ray.cli.output.render import (
 from paxos_ray.cli.ui.texts import limit_remarks, limit_texts, retention_texts, state_text
 from paxos_ray.island.releases import differences, processes_of
 from paxos_ray.machines.values.reprs import byte_size
-from paxos_ray.wire.events import NO_PROGRAM
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -119,7 +118,7 @@ def actors_table(groups: Iterable[ActorsStatus]) -> Table:
 
 def has_stopped(status: IslandStatus) -> bool:
     """Return whether the island is embedded and no program is running it."""
-    return status.health_reason.startswith(NO_PROGRAM)
+    return status._is_stopped  # noqa: SLF001 - a program never sees a stopped island
 
 
 def runs_text(group: ActorsStatus, is_stopped: bool = False) -> str:

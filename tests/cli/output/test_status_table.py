@@ -124,7 +124,7 @@ def test_json_has_the_role_and_positions_of_each_citizen() -> None:
 def test_json_leaves_nothing_out() -> None:
     """New fields of the status must be added to the JSON, or to the exceptions in this test."""
     output = status_json(HEALTHY)
-    names = set(IslandStatus.__dataclass_fields__) - {"name", "governments"}
+    names = set(IslandStatus.__dataclass_fields__) - {"name", "governments", "_is_stopped"}
     assert names <= set(output)
     assert set(CitizenStatus.__dataclass_fields__) <= set(output["citizens"][0])
     assert set(NodeStatus.__dataclass_fields__) <= set(output["nodes"][0])

@@ -8,12 +8,14 @@ from typing import Any
 import pytest
 
 from paxos_ray import HostActivity, IslandEvent, MethodStats, RunningTurn
+from paxos_ray.cli.output.status_table import has_stopped
 from paxos_ray.cli.ui.incidents import incidents_in
 from paxos_ray.coordinator.health import alarms_in, health_of
 from paxos_ray.coordinator.maintenance.host_losses import HostEvents
 from paxos_ray.coordinator.maintenance.metrics import Totals, turn_readings
 from paxos_ray.coordinator.maintenance.survey_events import SurveyEvents
 from paxos_ray.coordinator.relaying.event_log import EventLog
+from paxos_ray.island.status import status_from_report
 from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.wire.reports import IslandReport
 from paxos_ray.wire.settings import Settings
@@ -66,6 +68,27 @@ def with_turn(age_s: float, waiting: int, host: str = "h-1") -> IslandReport:
 def test_health(given: IslandReport, health: str, reason: str) -> None:
     found = health_of("shop", given)
     assert found[0] == health and reason in found[1]
+
+
+@pytest.mark.parametrize("government", [GOVERNMENT, None])
+@pytest.mark.parametrize(
+    ("given", "more"),
+    [
+        (report(), ""),
+        (replace(report(), lost_values=2), " It has lost 2 large values."),
+        (with_dead(1), " 1 message to objects is dead."),
+    ],
+)
+def test_a_stop_hides_no_other_reason(given: IslandReport, more: str, government: Any) -> None:
+    given = replace(given, is_visited=True, progress=replace(given.progress, government=government))
+    stop = "No program is running the island, so its runs and timers are waiting."
+    assert health_of("shop", given) == ("degraded", stop + more)
+
+
+@pytest.mark.parametrize("is_visited", [False, True])
+def test_a_stop_is_recognized_whatever_its_wording(is_visited: bool) -> None:
+    status = status_from_report("shop", replace(report(), is_visited=is_visited))
+    assert has_stopped(replace(status, health_reason="Other words.")) == is_visited
 
 
 class Scene:
