@@ -8,7 +8,7 @@ from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
-from paxos_ray import PaxosError
+from paxos_ray import UnknownMethod
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.sheets import (
     MAX_PARAMETER_LENGTH,
@@ -220,7 +220,7 @@ def _queue(request: Request) -> Sheet:
     )
     delayed: list[tuple[int, Any, int, int]] = []
     if size > ready + taken:
-        with suppress(PaxosError):  # an earlier release can only count them
+        with suppress(UnknownMethod):  # an earlier release can only count them
             (delayed,) = request.read(("delayed", most))
     facts = {
         "Waiting": f"{ready:,}",

@@ -12,6 +12,7 @@ from paxos_ray import testing
 from paxos_ray.cli.ui.objects import SHEETS
 from paxos_ray.cli.ui.sheets import PAGE_ROWS
 from paxos_ray.machines.replica.kinds import KINDS
+from paxos_ray.machines.standard.queue import Queue
 from tests.cli.carts import Diary, Job
 from tests.cli.ui.endpoints import Page, rows_of
 from tests.support.soon import until
@@ -121,6 +122,21 @@ def test_a_queue_shows_its_waiting_delayed_taken_and_dead_jobs(shop: Any, page: 
     assert page.rows("jobs", "Waiting jobs") == [["3", "b'next'", "0", "0"]]
     assert page.rows("jobs", "Jobs in progress")[0][:2] == ["2", "'slow'"]
     assert page.rows("jobs", "Dead jobs") == [["1", "'bad'", "1", "'no ink'"]]
+
+
+def test_only_an_earlier_release_hides_delayed_jobs(
+    shop: Any, page: Page, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def time_out(*_: object) -> None:
+        raise paxos_ray.TimedOut("no answer")
+
+    shop.queue("jobs").put_later("in an hour", 3_600_000)
+    monkeypatch.setattr(Queue._queries["queue.delayed"], "function", time_out)
+    with pytest.raises(paxos_ray.TimedOut):
+        page.sheet("jobs")
+    monkeypatch.delitem(Queue._queries, "queue.delayed")
+    sheet = page.sheet("jobs")
+    assert sheet["Delayed"] == "1" and "Delayed jobs, soonest first" not in sheet
 
 
 def test_a_group_shows_its_retention(shop: Any, page: Page) -> None:
