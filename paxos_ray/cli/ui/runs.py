@@ -174,7 +174,7 @@ class RunSheets:
         if run.version:
             facts["Version"] = version_text(run)
         if not run.has_ended:
-            facts |= _pending(*request.viewer.pending(request.name, run.key, id))
+            facts |= _pending(request, run)
         start = int(request.start or 0)
         page = timeline.page_of(journal.rows, request.choice, request.search, start, now)
         family = request.viewer.family(request.name, run.key, id, PAGE_ROWS)
@@ -197,10 +197,16 @@ class RunSheets:
         return last
 
 
-def _pending(is_cancelled: bool, signals: int) -> dict[str, str]:
+def _pending(request: Request, run: RunStatus) -> dict[str, str]:
+    try:
+        is_cancelled, signals = request.viewer.pending(request.name, run.key, run.id, PAGE_ROWS + 1)
+    except paxos_ray.UnknownMethod:
+        return {"Pending": "unknown until the island is upgraded"}
     parts = ["cancellation"] if is_cancelled else []
     if signals:
-        parts.append(texts.count(signals, "signal"))
+        parts.append(
+            f"over {PAGE_ROWS} signals" if signals > PAGE_ROWS else texts.count(signals, "signal")
+        )
     return {"Pending": ", ".join(parts)} if parts else {}
 
 

@@ -17,6 +17,9 @@ from paxos_ray.cli.ui import actions as ui_actions
 from paxos_ray.cli.ui.actions import command_line
 from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.server import PageServer
+from paxos_ray.cli.ui.sheets import PAGE_ROWS
+from paxos_ray.machines.actors.methods import fetch_methods
+from paxos_ray.machines.actors.store import ActorStore
 from tests.cli.refunds import reaches
 from tests.cli.ui.browsing import Keys, has_focus, press, save_picture, set_screen, text_of, until
 from tests.shown import ROOT
@@ -261,6 +264,24 @@ def test_requests_are_pending_while_no_program_runs(embedded, browser, tmp_path,
         assert "Pending" not in text_of(browser, ".facts")
         press(browser, Keys.ENTER)  # closes the dialog, whose button is gone
         until(browser, lambda: has_focus(browser, ".trail"))
+
+
+def test_requests_are_pending_behind_a_long_backlog(embedded, monkeypatch):
+    def pending():
+        return sheet("shop", "orders", key="text:ann", run="order-17")["sheet"]["facts"]["Pending"]
+
+    start(embedded, "approve", "waiting")
+    embedded.shutdown()
+    monkeypatch.setattr(fetch_methods, "LOAD_BYTES", 1)  # a page of mail has one message
+    sheet = live_endpoints(folders.islands)["sheet"]
+    run = secret.attach("shop").actors("orders").run("ann", "order-17")
+    for _ in range(PAGE_ROWS + 2):
+        run.signal("approval")
+    assert pending() == f"over {PAGE_ROWS} signals"
+    run.cancel()
+    assert pending() == f"cancellation, over {PAGE_ROWS} signals"
+    monkeypatch.delitem(ActorStore._queries, "actors.pending")  # as in the previous release
+    assert pending().startswith("unknown")
 
 
 def test_cancelling_an_ended_run_is_recorded_only_if_it_matters(embedded, act):

@@ -112,6 +112,22 @@ def test_a_message_is_a_child_before_it_starts_its_run(group, parent, delay_ms, 
     assert group.summary("size") == size
 
 
+def test_a_cancellation_is_pending_even_if_it_is_older_than_the_run(group, parent):
+    group.change("for_parent", parent.as_parent, "actors.post", ("sa", "work", b"", 0, 9))
+    (mail,) = group.mail("sa").values()
+    parent.change("cancel_tree", False, False)
+    for _ in range(3):
+        parent.signal()
+    assert parent.ask("pending", 2) == (True, 2)
+    group.take_mail(parent.key)
+    assert parent.ask("pending", 2) == (False, 0)
+    group.wait()
+    child = Run(group, "sa", mail.id).to(RUNNING, entries=(b"begun",))
+    assert child.ask("pending", 2) == (True, 0)
+    group.take_mail("sa")
+    assert child.ask("pending", 2) == (False, 0)
+
+
 @pytest.mark.parametrize("force", [False, True])
 def test_a_cancellation_spares_cleanups_unless_it_has_force(group, parent, child, force):
     order = [(END_RUN if force else CANCEL_RUN, b"")]
