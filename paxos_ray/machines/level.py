@@ -395,5 +395,7 @@ class Feature:
     """Downtime counts toward a kept lease whose holder does not renew it afterward."""
     DELAYED_LISTS: Final = 23
     """A query lists a queue's delayed items."""
+    DEATH_TIMES: Final = 23
+    """A dead message records when it died."""
     PENDING_REQUESTS: Final = 23
     """A query reports the cancellation and the signals that a run has yet to receive."""

@@ -63,6 +63,17 @@ def notes_after_redeployment(replica: Replica) -> object:
     return vars(replica.deployed(name)._state.instance)
 
 
+@pytest.mark.parametrize("level", [22, 23])
+def test_dead_messages_have_their_times_from_level_23_on(level: int) -> None:
+    replica = read(STATES[f"state-{level}-lost_signals"])
+    for name, kind in ("carts", "actors"), (REGISTRY, "messages"):
+        assert len(replica.query(name, f"{kind}.dead", (9, 0))) == 1
+        times = replica.query(name, f"{kind}.death_times", (9, 0))
+        assert {id: ms // 1000 for id, ms in times.items()} == (
+            {1: 1_900_000_000} if level == 23 else {}
+        )
+
+
 def test_the_inline_parts_of_a_run_are_read() -> None:
     replica = read(STATES["state-18-inline_parts"])
     *_, entries = replica.query("carts", "actors.run_page", ("sann", "done", False, 0))

@@ -1,5 +1,6 @@
 """`paxos-ray messages`: manages dead messages to durable actors and objects."""
 
+from datetime import datetime
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -39,27 +40,34 @@ def _messages(target: IslandTarget, group: str | None) -> Messages:
 def dead(target: IslandTarget, group: OfGroup = None, as_json: JsonLines = False) -> None:
     """List dead messages (messages whose final attempt failed).
 
-    Each line shows the ID, the number of attempts, the call and the error. --json also includes the
-    traceback.
+    Each line shows the ID, the number of attempts, the call, the error and, if it was recorded, the
+    time of death. --json also includes the traceback.
     """
+    from paxos_ray.island.viewer import Viewer  # slow to import
+
     last = 0
     with until_pipe_closes(), cluster.running(target.address):
         found = _messages(target, group)
         while page := target.call(found.dead, after=last):
+            times = Viewer(found).death_times(group, last, len(page))
             for message in page:
-                print_row(*_dead_row(message, group, as_json))
+                print_row(*_dead_row(message, times.get(message.id), group, as_json))
             last = page[-1].id
     if not last and group is None and not as_json:
         say("There are no dead messages to objects. For messages to durable actors, pass --actors.")
 
 
-def _dead_row(message: DeadMessage, group: str | None, as_json: bool) -> list[object]:
+def _dead_row(
+    message: DeadMessage, died: datetime | None, group: str | None, as_json: bool
+) -> list[object]:
     id, target, error = message.id, message.target, message.error
+    time = died and died.isoformat(timespec="seconds")
     if as_json:
         receiver = {"object": target} if group is None else key_json(target)
-        return [to_json({"id": id, **receiver, **message_json(message), "error": error})]
+        failure = {"error": error, "died": time}
+        return [to_json({"id": id, **receiver, **message_json(message), **failure})]
     call = f"{target if group is None else f'{group}[{target!r}]'}.{message_text(message)}"
-    return [id, message.attempts, call, last_exception(error)]
+    return [id, message.attempts, call, last_exception(error), time or ""]
 
 
 def revive(target: IslandTarget, id: DeadId = None, group: OfGroup = None) -> None:

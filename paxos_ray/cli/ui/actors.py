@@ -290,16 +290,20 @@ def _keys(request: Request) -> Table:
 
 def _dead_messages(viewer: Viewer, group: str | None, after: int) -> Table:
     dead = viewer.dead(group, after, PAGE_ROWS + 1)
+    times = viewer.death_times(group, after, PAGE_ROWS) if dead else {}
     rows: list[list[Cell]] = []
     for message in dead[:PAGE_ROWS]:
         name = str(message.target)
         target = link(name, object=name) if group is None else actor_link(group, message.target)
         why = error(message.error)
         retry = {"offer": Offer("revive", "Retry", str(message.id))}
-        rows.append([str(message.id), target, _call(message), str(message.attempts), why, retry])
+        died = f"{times[message.id]:%F %T} UTC" if message.id in times else ""
+        attempts = str(message.attempts)
+        rows.append([str(message.id), target, _call(message), attempts, died, why, retry])
+    receiver = "Object" if group is None else "Actor"
     return Table(
         "Dead messages",
-        ["ID", "Object" if group is None else "Actor", "Call", "Attempts", "Error", "Action"],
+        ["ID", receiver, "Call", "Attempts", "Died", "Error", "Action"],
         rows,
         "No dead messages.",
         "Their last attempt failed. `paxos-ray messages drop` deletes them." if rows else "",

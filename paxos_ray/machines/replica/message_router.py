@@ -29,7 +29,7 @@ from paxos_ray.machines.replica.idempotency import IdempotencyKeys, result_gone
 from paxos_ray.machines.replica.scheduling import Alarms
 from paxos_ray.machines.replica.turn_keys import TurnKeys
 from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
-from paxos_ray.machines.standard.backlog import OVER_QUOTA
+from paxos_ray.machines.standard.backlog import OVER_QUOTA, Moment
 from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.messages import ObjectMessages
 
@@ -83,15 +83,15 @@ class MessageRouter(IslandServices):
             self.release(context, store.holder)
             self.values.drop(context, store.holder)
 
-    def retire(self, stamp: int, name: str, has_code: bool) -> None:
+    def retire(self, now: Moment, name: str, has_code: bool) -> None:
         """See `ObjectMessages.retire`. This also covers the current entry's messages."""
         for _ in range(len(self.sent)):
             (target, _, _), _, _ = message = self.sent.popleft()
             if target == name:
-                self.waiting.add(stamp, *message)
+                self.waiting.add(now, *message)
             else:
                 self.sent.append(message)
-        self.waiting.retire(stamp, name, has_code)
+        self.waiting.retire(now.stamp, name, has_code)
 
     def full(self) -> dict[str, int]:
         """See `IslandServices.full`."""
@@ -133,11 +133,11 @@ class MessageRouter(IslandServices):
         # Otherwise, the step may belong to another island, in which case it needs the result until
         # it expires.
 
-    def deliver(self, stamp: int, apply: Callable[[Operation], Reply]) -> None:
+    def deliver(self, now: Moment, apply: Callable[[Operation], Reply]) -> None:
         """Deliver this entry's messages and any that are due. On a held island, all wait."""
         waiting, steps = self.waiting, 0
         while self.is_held and self.sent:
-            waiting.add(stamp, *self.sent.popleft())
+            waiting.add(now, *self.sent.popleft())
         while not self.is_held:
             if self.sent:
                 operation, delay_ms, size = self.sent.popleft()
@@ -148,17 +148,17 @@ class MessageRouter(IslandServices):
                     or waiting.targets_retired_object(operation)
                     or (is_method and steps >= MAX_STEPS)
                 ):
-                    waiting.add(stamp, operation, delay_ms, size)
+                    waiting.add(now, operation, delay_ms, size)
                     continue
                 steps += is_method
                 error, final = self._failure(operation, apply(operation))
                 if error is not None:
-                    waiting.add(stamp, operation, 0, size)
-                    waiting.finish(stamp, operation[0], error, final)
-            elif steps < MAX_STEPS and (due := waiting.due()) is not None and due <= stamp:
+                    waiting.add(now, operation, 0, size)
+                    waiting.finish(now, operation[0], error, final)
+            elif steps < MAX_STEPS and (due := waiting.due()) is not None and due <= now.stamp:
                 steps += 1
-                if (message := waiting.take(stamp)) is not None:
-                    waiting.finish(stamp, message[0], *self._failure(message, apply(message)))
+                if (message := waiting.take(now)) is not None:
+                    waiting.finish(now, message[0], *self._failure(message, apply(message)))
             else:
                 return
 

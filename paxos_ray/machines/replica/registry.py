@@ -168,7 +168,7 @@ class ObjectRegistry:
             context.full = tuple(sorted(self.messages.full()))
         return context
 
-    def deliver_messages(self, stamp: int, contexts: HookContexts) -> None:
+    def deliver_messages(self, contexts: HookContexts) -> None:
         """Deliver this entry's messages and any that are due."""
 
         def apply(operation: Operation) -> Reply:
@@ -176,7 +176,7 @@ class ObjectRegistry:
             self.perform([operation], contexts.context(operation[0]), replies)
             return replies[0]
 
-        self.messages.deliver(stamp, apply)
+        self.messages.deliver(contexts, apply)
 
     def note_new_level(self) -> None:
         """Tell all actor stores that the feature level has risen."""
@@ -365,7 +365,7 @@ class ObjectRegistry:
                     self._drop_tables(name)
                 self.keys.retire(name, context.level)
                 if context.level >= Feature.RETIRED_TARGETS:
-                    self.messages.retire(context.stamp, name, has_code)
+                    self.messages.retire(context, name, has_code)
                 with context.about(name):
                     context.publish(RETIRED)
                 return Reply(OK, None)

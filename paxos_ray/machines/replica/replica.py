@@ -185,7 +185,7 @@ class Replica:
             self._objects.messages.needs_audit = False
         messages = self._objects.messages
         if messages.sent or messages.waiting.was_used:
-            self._objects.deliver_messages(stamp, contexts or self._hook_contexts(events))
+            self._objects.deliver_messages(contexts or self._hook_contexts(events))
         if type(decoded) is Raise and set(self._citizens) <= set(decoded.citizens):
             self._raise_level(decoded.level)  # last: the rest of the entry uses the old level
         if decoded is None and not events:
@@ -218,12 +218,14 @@ class Replica:
     def needs_clock(self, body: object = None) -> bool:
         """Return whether the next entry may depend on the wall clock, given its body.
 
-        An island that never had a deployed object, a rate limiter or a kept lease does not need
-        `SetClock`.
+        An island that never had a deployed object, a rate limiter, a kept lease or a waiting
+        message does not need `SetClock`.
         """
         if self.level < Feature.WALL_CLOCK:
             return False
         if self._objects.uses_clock or may_deploy(body):
+            return True
+        if self.level >= Feature.DEATH_TIMES and self._objects.messages.waiting.was_used:
             return True
         return self.level >= Feature.LEASE_DOWNTIME and (self.clock is not None or may_keep(body))
 

@@ -61,7 +61,7 @@ class HookContexts:
     `step` of 1 and the indices 1, 2 and so on.
     """
 
-    __slots__ = ("_context", "_index", "_step", "level", "work_done")
+    __slots__ = ("_context", "_index", "_step", "clock", "level", "stamp", "work_done")
 
     def __init__(
         self,
@@ -73,6 +73,8 @@ class HookContexts:
         step: int = -1,
     ) -> None:
         self._step = step
+        self.stamp = stamp
+        self.clock = clock
         self.level = level
         self.work_done = 0  # contexts used, plus other work of equal cost
         self._context = partial(Context, position, stamp, events=events, level=level, clock=clock)

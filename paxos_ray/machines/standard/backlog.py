@@ -11,9 +11,11 @@ size.
 """
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, TypedDict
+from typing import Any, Final, NamedTuple, Protocol, TypedDict
 
+from paxos_ray.machines.context import ClockSetting
 from paxos_ray.machines.errors import TooManyMessages
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import first, natural
 from paxos_ray.machines.standard.table import Table
 from paxos_ray.machines.values.paged_snapshot import Fields
@@ -36,6 +38,14 @@ OVER_QUOTA: Final = "quota\0"
 def pause_ms(attempts: int) -> int:
     """Return the backoff after `attempts` failures: 0.1 s, doubling up to one minute."""
     return min(100 << min(attempts - 1, 10), 60_000)
+
+
+class Moment(Protocol):
+    """The time and feature level of a log entry. See `Context`."""
+
+    stamp: int
+    clock: ClockSetting | None
+    level: int
 
 
 class BacklogCounts(TypedDict):
@@ -74,18 +84,21 @@ class ListedLetter(NamedTuple):
 
 
 class DeadRow(NamedTuple):
-    """The stored form of a `DeadLetter`. `opaque` holds its error and content. See `Frozen`."""
+    """The stored form of a `DeadLetter`. See `Frozen`.
+
+    `opaque` holds its error, its content and, since `Feature.DEATH_TIMES`, the time of its death.
+    """
 
     target: str
     method: str
     attempts: int
     size: int
-    opaque: tuple[str, Any]
+    opaque: Fields
 
     @property
     def letter(self) -> DeadLetter:
         """The dead message with its fields flattened."""
-        return DeadLetter(self.target, self.method, self.attempts, self.size, *self.opaque)
+        return DeadLetter(self.target, self.method, self.attempts, self.size, *self.opaque[:2])
 
 
 class Backlog:
@@ -134,19 +147,26 @@ class Backlog:
         self._count -= 1
         self._bytes -= size
 
-    def bury(self, letter: DeadLetter) -> None:
+    def bury(self, now: Moment, letter: DeadLetter) -> None:
         """Store a dead message. It still counts toward the limit."""
         self._last_dead += 1
-        opaque = letter.error, letter.content
+        opaque: Fields = letter.error, letter.content
+        if now.level >= Feature.DEATH_TIMES and now.clock is not None:
+            opaque += (now.stamp + now.clock[0],)
         row = DeadRow(letter.target, letter.method, letter.attempts, letter.size, opaque)
         self._dead.put(self._last_dead, row)
 
     def list_dead(self, most: int, after: int) -> list[Fields]:
         """Return up to `most` dead messages with IDs above `after`, as plain `ListedLetter`s."""
         return [
-            tuple(ListedLetter(id, row.target, row.method, row.attempts, *row.opaque))
+            tuple(ListedLetter(id, row.target, row.method, row.attempts, *row.opaque[:2]))
             for id, row in first(self._dead.items(after + 1), most)
         ]
+
+    def death_times(self, most: int, after: int) -> dict[int, int]:
+        """Return the known times of death in the same page as `list_dead`, in ms since 1970."""
+        rows = first(self._dead.items(after + 1), most)
+        return {id: time_ms for id, row in rows for time_ms in row.opaque[2:]}
 
     def take_dead(self, id: int | None) -> list[DeadLetter]:
         """Remove and return one dead message, or the first `MAX_REVIVED` if `id` is None.

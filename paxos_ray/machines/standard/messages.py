@@ -11,12 +11,14 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation, kind_in_name, runs_code, without_key
 from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard import method_spec
 from paxos_ray.machines.standard.backlog import (
     MAX_WAITING,
     Backlog,
     BacklogCounts,
     DeadLetter,
     DeadRow,
+    Moment,
     pause_ms,
 )
 from paxos_ray.machines.standard.base import Standard, check_quota, natural
@@ -136,7 +138,7 @@ class ObjectMessages(Standard):
         """Accept a program's message to the object `name`. Raises `TooManyMessages`."""
         check_quota(context)
         self._backlog.check_room(MAX_WAITING, "the island's objects")
-        self.add(context.stamp, (name, method, arguments), delay_ms, size)
+        self.add(context, (name, method, arguments), delay_ms, size)
 
     @query()
     def backlog(self) -> BacklogCounts:
@@ -147,6 +149,12 @@ class ObjectMessages(Standard):
     def dead(self, most: int, after: int = 0) -> list[Fields]:
         """See `Backlog.list_dead`."""
         return self._backlog.list_dead(most, after)
+
+    @method_spec.since(Feature.DEATH_TIMES)
+    @query(most=POSITIVE, after=NATURAL)
+    def death_times(self, most: int, after: int) -> dict[int, int]:
+        """See `Backlog.death_times`."""
+        return self._backlog.death_times(most, after)
 
     @change(id=maybe(NATURAL))
     def revive(self, context: Context, id: int | None = None) -> int:
@@ -166,17 +174,17 @@ class ObjectMessages(Standard):
 
     # -- for the router -----------------------------------------------------------------------
 
-    def add(self, stamp: int, operation: Operation, delay_ms: int, size: int) -> None:
+    def add(self, now: Moment, operation: Operation, delay_ms: int, size: int) -> None:
         """Store a message, regardless of the limit."""
         self._backlog.add(size)
         if self.targets_retired_object(operation):
-            self._bury(operation, 1, size, _RETIRED)
+            self._bury(now, operation, 1, size, _RETIRED)
         elif delay_ms:
             name, _, _ = operation
             self._last += 1
-            self._timers.set((name, self._last), stamp + delay_ms, None, size, operation)
+            self._timers.set((name, self._last), now.stamp + delay_ms, None, size, operation)
         else:
-            self._enqueue(stamp, operation, size)
+            self._enqueue(now.stamp, operation, size)
 
     def retire(self, stamp: int, name: str, has_code: bool) -> None:
         """Record that the object `name` was retired, so that its messages become dead letters.
@@ -215,31 +223,31 @@ class ObjectMessages(Standard):
         """Return the stamp at which the next message is due, or None."""
         return self._timers.next()
 
-    def take(self, stamp: int) -> Operation | None:
+    def take(self, now: Moment) -> Operation | None:
         """Process the next timer (see `due`) and return the message to deliver now, if any.
 
         If a message is returned, the caller must call `finish` afterward.
         """
-        (name, number), timer = self._timers.take(stamp)
+        (name, number), timer = self._timers.take(now.stamp)
         last_retired = self._retired[name].last if name in self._retired else 0
         if number == _NEXT_ATTEMPT:
             (_, number), message = self._head(name)
             if number > last_retired and not self.targets_retired_object(message.operation):
                 return message.operation
-            self.finish(stamp, name, _RETIRED, final=True)
+            self.finish(now, name, _RETIRED, final=True)
         elif number > last_retired:
-            self._enqueue(stamp, timer.operation, timer.size)
+            self._enqueue(now.stamp, timer.operation, timer.size)
         else:
-            self._bury(timer.operation, 1, timer.size, _RETIRED)
+            self._bury(now, timer.operation, 1, timer.size, _RETIRED)
         return None
 
-    def finish(self, stamp: int, name: str, error: str | None, final: bool = False) -> None:
+    def finish(self, now: Moment, name: str, error: str | None, final: bool = False) -> None:
         """Record an attempt to deliver the first message to `name`.
 
         `error` is set if the attempt failed. `final` means that no retry could succeed.
         """
         key, message = self._head(name)
-        attempts, due = message.attempts + 1, stamp
+        attempts, due = message.attempts + 1, now.stamp
         if error is not None and attempts < OBJECT_ATTEMPTS and not final:
             self._waiting[key] = tuple(message._replace(attempts=attempts))
             due += pause_ms(attempts)
@@ -248,7 +256,7 @@ class ObjectMessages(Standard):
             if error is None:
                 self._backlog.remove(message.size)
             else:
-                self._bury(message.operation, attempts, message.size, error)
+                self._bury(now, message.operation, attempts, message.size, error)
         if self.has_waiting(name):
             self._timers.set((name, _NEXT_ATTEMPT), due, None, 0, None)
         else:
@@ -311,9 +319,11 @@ class ObjectMessages(Standard):
         """Return whether this object has any waiting or delayed messages."""
         return any(self._timers.items((name, 0), (name, self._last + 1)))
 
-    def _bury(self, operation: Operation, attempts: int, size: int, error: str) -> None:
+    def _bury(
+        self, now: Moment, operation: Operation, attempts: int, size: int, error: str
+    ) -> None:
         name, method, _ = without_key(operation)
-        self._backlog.bury(DeadLetter(name, method, attempts, size, error, operation))
+        self._backlog.bury(now, DeadLetter(name, method, attempts, size, error, operation))
 
     def _head(self, name: str) -> tuple[tuple[str, int], _Waiting]:
         """Return the key and the message at the head of an object's non-empty queue."""

@@ -1,7 +1,7 @@
 """The commands for durable actors and dead messages. They run on an island in this process."""
 
 import json
-from datetime import timedelta
+from datetime import datetime, timedelta
 from threading import Event
 from types import SimpleNamespace
 from typing import Any
@@ -21,6 +21,9 @@ ID = UUID(int=7)
 class Till:
     def ring(self, amount: int) -> None:
         raise ValueError("closed\nfor today")
+
+    def now(self) -> datetime:
+        return paxos_ray.context().now
 
 
 @pytest.fixture
@@ -123,16 +126,22 @@ def test_dead_messages_of_actors(shop: Any, run: Any, program: Any) -> None:
         shop.advance(1)
     printed = json.loads(messages("dead", "--json"))
     assert (printed["id"], printed["key"], printed["args"][0]) == (2, "ann", {"value": "rope"})
+    now = shop.deploy("till", Till).now()
+    assert timedelta(0) <= now - datetime.fromisoformat(printed["died"]) < timedelta(seconds=2)
     assert [messages("drop"), messages("dead")] == ["1\n", ""]
 
 
 def test_dead_messages_of_objects(shop: Any, program: Any) -> None:
     assert "pass --actors" in program("messages", "dead", "shop").err
-    shop.deploy("till", Till).ring.send(amount=3)
+    till = shop.deploy("till", Till)
+    sent = till.now()
+    till.ring.send(amount=3)
     for _ in range(20):
         shop.advance(timedelta(minutes=1))
     line = program("messages", "dead", "shop").out
-    assert line == "1\t20\ttill.ring(amount=3)\tValueError: closed\\nfor today\n"
+    line, _, died = line.rpartition("\t")
+    assert line == "1\t20\ttill.ring(amount=3)\tValueError: closed\\nfor today"
+    assert 10 < (datetime.fromisoformat(died.strip()) - sent) / timedelta(minutes=1) < 11
     assert json.loads(program("messages", "drop", "shop", "--json").out)["dropped"] == 1
 
 

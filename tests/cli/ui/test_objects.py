@@ -1,6 +1,7 @@
 """The endpoints for objects and durable actors, on an island in this process."""
 
 from collections.abc import Iterator
+from datetime import datetime, timedelta
 from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
@@ -12,6 +13,7 @@ from paxos_ray import testing
 from paxos_ray.cli.ui.objects import SHEETS
 from paxos_ray.cli.ui.sheets import PAGE_ROWS
 from paxos_ray.machines.replica.kinds import KINDS
+from paxos_ray.machines.standard.messages import ObjectMessages
 from paxos_ray.machines.standard.queue import Queue
 from tests.cli.carts import Diary, Job
 from tests.cli.ui.endpoints import Page, rows_of
@@ -44,6 +46,9 @@ class Cart:
 class Till:
     def ring(self, amount: int) -> None:
         raise ValueError("closed")
+
+    def now(self) -> datetime:
+        return paxos_ray.context().now
 
 
 @pytest.fixture
@@ -132,7 +137,7 @@ def test_only_an_earlier_release_hides_delayed_jobs(
 
     shop.queue("jobs").put_later("in an hour", 3_600_000)
     monkeypatch.setattr(Queue._queries["queue.delayed"], "function", time_out)
-    with pytest.raises(paxos_ray.TimedOut):
+    with pytest.raises(paxos_ray.PaxosError, match="no answer"):
         page.sheet("jobs")
     monkeypatch.delitem(Queue._queries, "queue.delayed")
     sheet = page.sheet("jobs")
@@ -191,9 +196,9 @@ def test_actors_and_their_messages_are_shown_without_running_their_code(
     shop.advance(0)
     monkeypatch.setattr(Parcel, "is_watched", True)
     assert page.rows("carts", "Actors", search="7") == [["7", "integer"], ["'7'", "text"]]
-    assert page.rows("carts", "Dead messages") == [
-        ["1", "7", "refuse(Parcel(weight=4))", "2", "ValueError: too heavy", "Retry"]
-    ]
+    (dead,) = page.rows("carts", "Dead messages")
+    assert dead.pop(4).endswith(" UTC")
+    assert dead == ["1", "7", "refuse(Parcel(weight=4))", "2", "ValueError: too heavy", "Retry"]
     waiting = ["refuse(parcel=Parcel(weight=5))", "1"]
     assert page.rows("carts", "Waiting messages") == [["'7'", *waiting]]
     (row,) = page.rows("carts", "Waiting messages", key="text:7")
@@ -234,10 +239,19 @@ def test_the_skipped_times_of_a_schedule_are_shown(shop: Any, page: Page) -> Non
     assert skipped.endswith("02:30 UTC")
 
 
-def test_dead_messages_to_objects_are_shown(shop: Any, page: Page) -> None:
-    shop.deploy("till", Till).ring.send(5)
+def test_dead_messages_to_objects_are_shown(
+    shop: Any, page: Page, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    till = shop.deploy("till", Till)
+    sent = till.now()
+    till.ring.send(5)
     shop.advance(3_600_000)
-    assert page.rows("", "Dead messages")[0][1:3] == ["till", "ring(5)"]
+    ((_, *call, _, died, _, _),) = page.rows("", "Dead messages")
+    assert call == ["till", "ring(5)"]
+    retries = datetime.fromisoformat(died.replace(" UTC", "Z")) - sent
+    assert timedelta(minutes=10) < retries < timedelta(minutes=11)
+    monkeypatch.delitem(ObjectMessages._queries, "messages.death_times")  # as in an earlier release
+    assert page.rows("", "Dead messages")[0][4] == ""
 
 
 def test_a_dead_message_links_to_an_actor_that_was_never_created(shop: Any, page: Page) -> None:

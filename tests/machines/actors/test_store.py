@@ -18,7 +18,8 @@ from paxos_ray.machines.errors import (
     UnknownMethod,
     UnknownObject,
 )
-from paxos_ray.machines.operations import encode_clock, encode_close, encode_pass
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import REGISTRY, encode_clock, encode_close, encode_pass
 from paxos_ray.machines.replica.replica import Replica
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES
 from tests.machines.actors.group import KEY, NAME, ROWS, SLOT, WALL_MS, Host, Store
@@ -252,6 +253,29 @@ def test_a_revived_message_keeps_its_id_and_starts_over(store: Store) -> None:
     assert [store.change("revive", id) for id in (7, 1, 1)] == [0, 1, 0]
     assert store.fetch("mail", SLOT, 0) == ([(2, *message)], 2), "only its number is new"
     assert store.ask("backlog") == {"waiting": 1, "dead": 0, "bytes": 4, "max_waiting": 1_000}
+
+
+@pytest.mark.parametrize("level", [Feature.DEATH_TIMES - 1, Feature.DEATH_TIMES])
+def test_a_dead_message_records_its_time_from_its_level_on(level: int) -> None:
+    store = Store(Shop(ScriptedLog()), level)
+    shop, has_times = store.shop, level == Feature.DEATH_TIMES
+    shop.send((REGISTRY, "messages.post", ("missing", "note", (b"",), 0, 1)))
+    assert shop.replica.needs_clock() == has_times
+    shop.log.append(encode_clock(WALL_MS, bytes(16)))
+    store.start().post()
+    store.commit(1, handled=[(1, DEAD, "an error")])
+    to_actor = {1: WALL_MS + shop.replica.last_stamp}
+    while not shop.replica.query(REGISTRY, "messages.dead", (1,)):
+        store.wait(60_000)
+    to_object = {1: WALL_MS + shop.replica.last_stamp}
+    store.wait(1_000)
+    twin = shop.twin()
+    assert twin.query(NAME, "actors.death_times", (9, 0)) == (to_actor if has_times else {})
+    assert twin.query(REGISTRY, "messages.death_times", (9, 0)) == (to_object if has_times else {})
+    messages = twin._objects.messages
+    for table in messages.waiting._dead, messages.stores[NAME].tables.dead:
+        assert len(table[1].opaque) == 2 + has_times, "the previous release expects two items"
+    assert store.ask("death_times", 9, 1) == {}
 
 
 def test_a_repeating_timer_has_one_message_at_a_time(store: Store) -> None:

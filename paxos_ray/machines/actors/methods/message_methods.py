@@ -21,7 +21,7 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import BacklogCounts, ListedLetter
-from paxos_ray.machines.standard.method_spec import change, query
+from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.values.argument_kinds import BYTES, DELAY, NATURAL, POSITIVE, TEXT, maybe
 
 
@@ -109,6 +109,12 @@ class MessageMethods(ParentLinks):
     def dead(self, most: int, after: int = 0) -> list[Plain[ListedLetter]]:
         """See `Backlog.list_dead`."""
         return list(map(unchecked, self._backlog.list_dead(most, after)))
+
+    @since(Feature.DEATH_TIMES)
+    @query(most=POSITIVE, after=NATURAL)
+    def death_times(self, most: int, after: int) -> dict[int, int]:
+        """See `Backlog.death_times`."""
+        return self._backlog.death_times(most, after)
 
     @change(id=maybe(NATURAL))
     def revive(self, context: Context, id: int | None = None) -> int:

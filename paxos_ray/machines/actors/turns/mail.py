@@ -147,7 +147,7 @@ class ActorMail:
         if attempt.outcome == DEAD and not self._is_repeated_failure(context, mail):
             content = tuple(DeadMail(mail.id, mail.payload))
             letter = DeadLetter(mail.key, mail.method, attempts, mail.size, attempt.error, content)
-            self._backlog.bury(letter)
+            self._backlog.bury(context, letter)
         else:
             self._backlog.remove(mail.size)
         if mail.method == SIGNAL_RUN:
