@@ -41,6 +41,7 @@ def status(*, silent: str = "", **seats: Any) -> Any:
         coordinator=CoordinatorStatus(1, "a"),
         level=21,
         keeps_level=False,
+        _is_stopped=False,
     )
 
 
