@@ -2,14 +2,13 @@
 
 import asyncio
 import os
-from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
 
 import paxos_ray
-from paxos_ray import step, testing
+from paxos_ray import step
 from paxos_ray.cli.ui import runs
 from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.server import PageServer
@@ -31,13 +30,6 @@ WEEK_MS = 7 * 86_400_000
 def row(number: int, state: str, began_ms: int, ended_ms: int) -> Row:
     bar = Bar(state, *(START + timedelta(milliseconds=ms) for ms in (began_ms, ended_ms)))
     return Row(number, "step", f"step {number}", "bad" if state == "failed" else "good", [bar])
-
-
-@pytest.fixture
-def shop(patient_page: None) -> Iterator[testing.LocalIsland]:
-    with testing.island("shop") as island:
-        yield island
-    outside.end_test()
 
 
 @pytest.mark.parametrize("idle", ["wait", "lost"])
