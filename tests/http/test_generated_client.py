@@ -1,6 +1,7 @@
 """openapi-python-client makes a whole client of the router's description."""
 
 import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -13,7 +14,7 @@ from tests.http.conftest import SERVED
 from tests.http.shop import Order
 from tests.support.soon import SOON_S
 
-pytest.importorskip("openapi_python_client")
+GENERATOR = shutil.which("openapi-python-client")
 
 PROGRAM = """
 import sys
@@ -37,13 +38,14 @@ class Cart:
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(not GENERATOR, reason="needs `pipx install openapi-python-client`")
 def test_a_generated_client_has_all_operations_and_errors(listen: Any, tmp_path: Path) -> None:
     from fastapi import FastAPI
 
     from paxos_ray.http import router
 
-    def python(*arguments: str) -> None:
-        subprocess.run([sys.executable, *arguments], cwd=tmp_path, check=True, timeout=2 * SOON_S)
+    def run(*command: Any) -> None:
+        subprocess.run(command, cwd=tmp_path, check=True, timeout=2 * SOON_S)
 
     app = FastAPI(generate_unique_id_function=lambda route: f"{route.tags[0]}-{route.name}")
     app.include_router(router("orders", Order, island="generated", **SERVED), prefix="/orders")
@@ -51,7 +53,7 @@ def test_a_generated_client_has_all_operations_and_errors(listen: Any, tmp_path:
     (tmp_path / "openapi.json").write_text(json.dumps(app.openapi()))
     (tmp_path / "config.json").write_text('{"post_hooks": []}')
     options = "--path=openapi.json", "--config=config.json", "--output-path=shop_client"
-    python("-m", "openapi_python_client", "generate", *options, "--meta=none", "--fail-on-warning")
+    run(GENERATOR, "generate", *options, "--meta=none", "--fail-on-warning")
     with testing.island("generated") as island:
         island.actors("orders", Order, hosts=1)
-        python("-c", PROGRAM, str(listen(app, prefix="").base_url))
+        run(sys.executable, "-c", PROGRAM, str(listen(app, prefix="").base_url))
