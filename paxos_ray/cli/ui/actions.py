@@ -13,7 +13,7 @@ import uuid
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, override
@@ -30,7 +30,7 @@ from paxos_ray.cli.options import TIMEOUT_S
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.server import Endpoints, Post
 from paxos_ray.cli.ui.sheets import parse_key
-from paxos_ray.island.viewer import record_page_action
+from paxos_ray.island.viewer import Viewer, record_page_action
 
 if TYPE_CHECKING:
     from paxos_ray import Island, Run, RunStep
@@ -252,8 +252,14 @@ class _Cancel(_RunAction):
     @override
     def perform(self, island: Island) -> Outcome:
         run = self._handle(island)
+        repeated = Outcome("A cancellation is already pending.", has_effect=False)
+        is_pending = self._is_pending(island)
+        if is_pending and not (self.force or self.children):
+            return repeated
+        # The store does not report the options of a pending cancellation, but its event does.
+        is_repeat = is_pending and _event_text(self, island) in (e.text for e in island.events())
         if run.cancel(force=bool(self.force), children=bool(self.children)):
-            return Outcome("Cancellation requested.")
+            return repeated if is_repeat else Outcome("Cancellation requested.")
         # Cancelling an ended run still reaches its children and stops its handler's retries.
         if self.children and family_of(run, is_whole=False).total:
             remark = "The run had already ended, so only its open descendants are affected."
@@ -262,6 +268,13 @@ class _Cancel(_RunAction):
         else:
             return Outcome("The run had already ended, so nothing changed.", has_effect=False)
         return Outcome(remark, is_partial=True)
+
+    def _is_pending(self, island: Island) -> bool:
+        run = self._handle(island).status(timeout_s=TIMEOUT_S)
+        if not run.has_ended and run.state != "paused":
+            with suppress(paxos_ray.UnknownMethod):  # an earlier release cannot tell
+                return Viewer(island).pending(self.object, run.key, run.id, 1)[0]
+        return False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -445,9 +458,13 @@ def _validate(action: Action) -> str:
         raise ValueError(error.message) from None
 
 
+def _event_text(action: Action, island: Island) -> str:
+    return f"The live page was used to {action.describe(island)}."
+
+
 def _perform(action: Action, island: Island) -> dict[str, Any]:
     """Perform and record an action, even if it finishes after the request times out."""
-    text = f"The live page was used to {action.describe(island)}."
+    text = _event_text(action, island)
     record = partial(record_page_action, island, action.object)
     try:
         with _logged_warnings() as warnings:

@@ -95,8 +95,9 @@ def actor_sheet(request: Request, parameter: str) -> Sheet:
     """Build an actor's sheet from its URL-encoded key."""
     found = request.viewer.inspect(request.name, parse_key(parameter))
     is_known = found.attributes is not None or found.timers or found.messages or found.running
+    status = request.viewer.status(request.name)
     # Dead messages and runs link here, even if their actor does not exist.
-    if not is_known and not ((status := request.viewer.status(request.name)).dead or status.runs):
+    if not is_known and not (status.dead or status.runs):
         raise LookupError(f"there is no actor with the key {texts.literal(found.key, 200)}")
     facts = {
         "Class": texts.plain(found.class_name),
@@ -128,6 +129,7 @@ def actor_sheet(request: Request, parameter: str) -> Sheet:
     running = [_turn(found.running)] if found.running else []
     stateless = "No attributes." if found.attributes == {} else "Not created yet."
     tables = [
+        *_dead_messages_of(request, found, status.dead),
         first_rows("State", ["Attribute", "Value"], attributes, stateless),
         *([_collections(request.name, found)] if found.collections else []),
         Table("Running turn", _TURN_COLUMNS, running, "Its host reports none."),
@@ -168,6 +170,19 @@ def messages_sheet(viewer: Viewer, dead_after: int) -> Sheet:
     backlog = viewer.read("", "messages.backlog")
     facts = {"Waiting": f"{backlog['waiting']:,}", "Dead": f"{backlog['dead']:,}"}
     return Sheet("Messages to objects", "", facts, [_dead_messages(viewer, None, dead_after)])
+
+
+def _dead_messages_of(request: Request, actor: ActorInspection, total: int) -> list[Table]:
+    """Link to an actor's dead messages, if it may have any. They are not indexed by actor."""
+    dead = request.viewer.dead(request.name, 0, PAGE_ROWS) if total else []
+    own = sum(message.target == actor.key for message in dead)
+    if total > len(dead):
+        text = f"This actor {'has' if own else 'may have'} some of the group's {total:,}"
+    elif own:
+        text = texts.count(own, "dead message")
+    else:
+        return []
+    return [Table("Dead messages", [], [[link(text, object=request.name)]], "")]
 
 
 def _collections(group: str, actor: ActorInspection) -> Table:

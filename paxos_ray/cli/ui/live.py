@@ -50,9 +50,9 @@ def live_endpoints(
     return {
         "islands": live.islands,
         "island": live.island,
-        "objects": live.objects,
-        "runs": live.runs,
-        "sheet": live.sheet,
+        "objects": partial(live.view, live.objects),
+        "runs": partial(live.view, live.runs),
+        "sheet": partial(live.view, live.sheet),
         **action_endpoints(live.find_island, allow_actions),
     }
 
@@ -89,31 +89,58 @@ class _Live:
     def island(self, island: str, events: str = "") -> dict[str, Any]:
         """Return an island's overview with its latest events, or all if `events` is "all"."""
         monitor = self._monitor(island)
-        monitor.refresh()
         most = None if events == "all" else _LATEST_EVENTS
-        known = monitor.knowledge()
+        known = monitor.current()
         card = None if most is None else monitor.open_runs(known)
         return {**_overview(from_parameter(island), known, most), "runs": card}
 
-    def objects(self, island: str, search: str, kind: str, start: str) -> dict[str, Any]:
+    def view(
+        self, read: Callable[..., dict[str, Any]], /, island: str, *args: str, **parameters: str
+    ) -> dict[str, Any]:
+        """Return a view's content with the island's health, which is checked again after `read`.
+
+        If the content does not exist, a `problem` replaces it. The problem is empty if the island's
+        health explains why nothing could be read.
+        """
+        monitor, name = self._monitor(island), from_parameter(island)
+        before = monitor.current()
+        try:
+            content = read(monitor, before, island, *args, **parameters)
+        except Exception as error:
+            known, is_outage = monitor.current(), isinstance(error, paxos_ray.IslandError)
+            if isinstance(error, LookupError) and not is_outage:
+                return {"problem": texts.plain(str(error)), "island": _heading(name, known)}
+            if not (is_outage and isinstance(known.error, paxos_ray.IslandError | SlowResponse)):
+                raise
+            return {"problem": "", "island": _heading(name, known) | {"seen_at": None}}
+        known = monitor.current()
+        if known.is_stopped != before.is_stopped:  # the content depends on it
+            return self.view(read, island, *args, **parameters)
+        return {**content, "island": _heading(name, known)}
+
+    def objects(
+        self, monitor: Monitor, known: KnownState, _: str, /, search: str, kind: str, start: str
+    ) -> dict[str, Any]:
         """Return a page of the island's objects."""
-        monitor = self._monitor(island)
-        monitor.refresh()
-        known = monitor.knowledge()
         status, messages = known.status, None
         sizes = {} if status is None else status.object_bytes
         page = monitor.objects().page(search, kind, from_parameter(start), sizes)
         if status is not None and (status.waiting_messages or status.dead_messages):
             messages = f"{status.waiting_messages:,} waiting, {status.dead_messages:,} dead"
-        return {**page, "messages": messages, "island": _heading(from_parameter(island), known)}
+        return {**page, "messages": messages}
 
     def runs(
-        self, island: str, object: str = "", choice: str = "", before: str = "0", **typed: str
+        self,
+        monitor: Monitor,
+        known: KnownState,
+        _: str,
+        /,
+        object: str = "",
+        choice: str = "",
+        before: str = "0",
+        **typed: str,
     ) -> dict[str, Any]:
         """Return the groups that have runs, and the tables for `object` or the first group."""
-        monitor = self._monitor(island)
-        monitor.refresh()
-        known = monitor.knowledge()
         viewer = monitor.objects().viewer
         wanted = from_parameter(object)
         statuses = viewer.statuses()
@@ -130,12 +157,14 @@ class _Live:
             ],
             "group": texts.to_parameter(name),
             "tables": list(map(asdict, tables)),
-            "island": _heading(from_parameter(island), known),
         }
 
     def sheet(
         self,
+        monitor: Monitor,
+        known: KnownState,
         island: str,
+        /,
         object: str,
         search: str = "",
         start: str = "",
@@ -151,9 +180,7 @@ class _Live:
 
         If no object is given, returns the sheet for messages to objects.
         """
-        monitor, name = self._monitor(island), from_parameter(object)
-        monitor.refresh()
-        known = monitor.knowledge()
+        name = from_parameter(object)
         viewer = monitor.objects().viewer
         if name:
             kind = viewer.describe(name)["kind"]
@@ -175,7 +202,6 @@ class _Live:
             "sheet": asdict(sheet),
             "commands": None if self._allow_actions else _commands(sheet, target),
             "parent": None if key is None else name_text(name),
-            "island": _heading(from_parameter(island), known),
         }
 
     def find_island(self, name: str) -> Island:
@@ -230,6 +256,8 @@ def _heading(name: str, known: KnownState) -> dict[str, Any]:
         "is_embedded": known.status is not None and is_embedded(known.status),
         "reason": texts.plain(reason),
         "running_at": known.running_at,
+        "seen_at": known.seen_at,
+        "age_s": known.seen_at and time.time() - known.seen_at,
         "summary": "" if known.status is None or health == "ended" else _summary(known.status),
     }
 
@@ -290,7 +318,6 @@ def _overview(name: str, known: KnownState, most_events: int | None) -> dict[str
     overview = {
         **heading,
         "now": now,
-        "age_s": known.seen_at and time.time() - known.seen_at,
         "incidents": [
             {
                 **marks[incident.cause.id],
@@ -319,6 +346,7 @@ def _overview(name: str, known: KnownState, most_events: int | None) -> dict[str
         return overview
     if is_embedded(status) and known.error is None:
         overview["archive"] = archive_age(status.archive, known.is_stopped)._asdict()
+    underway = () if known.error or known.is_stopped else status.underway
     return {
         **overview,
         "failed_runs": sum(group.runs.get("failed", 0) for group in status.actors),
@@ -326,7 +354,7 @@ def _overview(name: str, known: KnownState, most_events: int | None) -> dict[str
         "nodes": [asdict(node) for node in nodes_of(status, known.events, incidents, now)],
         "alarms": [] if known.error else [texts.plain(line) for line in status.alarms],
         "releases": [texts.plain(line) for line in release_notes(status)],
-        "underway": [] if known.error else [texts.plain(line) for line in status.underway],
+        "underway": [texts.plain(line) for line in underway],
     }
 
 

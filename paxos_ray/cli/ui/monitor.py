@@ -66,7 +66,7 @@ def _card(viewer: Viewer, status: IslandStatus) -> dict[str, Any] | None:
             rows += latest(state)[: _ROWS_PER_STATE - len(rows)]
     columns = ["Run", "Group", "Actor", *PROGRESS_COLUMNS]
     table = Table("Runs", columns, rows, "No running or failed runs.")
-    return {"table": asdict(table), "counts": counts, "read_at": read_at}
+    return {"table": asdict(table), "counts": counts, "read_at": read_at, "is_stopped": is_stopped}
 
 
 def _latest_rows(
@@ -94,7 +94,7 @@ def _latest_rows(
 
 
 class SlowResponse(Exception):
-    """A previously healthy island is slow to respond."""
+    """An island that should respond promptly is slow."""
 
 
 @dataclass(frozen=True)
@@ -156,7 +156,13 @@ class Monitor:
                 reading = threading.Thread(target=read, args=(attached[1], status), daemon=True)
                 reading.start()
                 reading.join(PATIENCE_S)
-        return self._runs_card
+        card = self._runs_card
+        return card if card and card["is_stopped"] == known.is_stopped else None
+
+    def current(self) -> KnownState:
+        """Call `refresh` and return the `knowledge`."""
+        self.refresh()
+        return self.knowledge()
 
     def refresh(self) -> None:
         """Start polling the island, unless a poll is in progress or was just made."""
@@ -174,8 +180,10 @@ class Monitor:
             return self._knowledge
         poll.join(max(0.0, polled_at + PATIENCE_S - time.monotonic()))
         is_late, known = poll.is_alive() and time.monotonic() - polled_at > LATE_S, self._knowledge
-        if is_late and known.error is None and known.status and known.status.health == "healthy":
-            return replace(known, error=SlowResponse())
+        if is_late and known.error is None and (status := known.status):
+            # Only an island on Ray is slow because it is degraded.
+            if status.health == "healthy" or (is_embedded(status) and not known.is_stopped):
+                return replace(known, error=SlowResponse())
         return known
 
     def _connect(self) -> tuple[Island, ObjectList]:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from paxos_ray.cli.output.status_table import usage_of
+from paxos_ray.cli.output.status_table import has_stopped, usage_of
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.incidents import RECENT_S, Incident
 
@@ -90,6 +90,8 @@ def nodes_of(
     if status.storage is not None:
         for node in nodes.values():
             node.usage = list(usage_of(status, node.id))
+            if has_stopped(status):  # the memory is that of the command that opened the directory
+                node.usage = [line for line in node.usage if not line.startswith("memory")]
     for member in members.values():
         id = member.node_id or ""
         node = nodes.setdefault(id, Node(id, alive=not id))

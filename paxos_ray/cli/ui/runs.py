@@ -77,8 +77,15 @@ def _state_cell(run: RunStatus, is_stopped: bool) -> Cell:
     return {"text": state, "tone": _TONES.get(state, "neutral")}
 
 
+def _with_actual_wait(run: RunStatus, is_stopped: bool) -> RunStatus:
+    if is_stopped and run.state in ("running", "queued"):
+        return replace(run, waits_for="a program to run the island")
+    return run
+
+
 def progress_cells(run: RunStatus, is_stopped: bool) -> list[Cell]:
     """Return the cells for `PROGRESS_COLUMNS`."""
+    run = _with_actual_wait(run, is_stopped)
     return [
         _state_cell(run, is_stopped),
         f"{run.steps:,}",
@@ -220,7 +227,7 @@ def _offers(run: RunStatus) -> list[Offer]:
 
 
 def _outcome(group: str, history: RunHistory, is_stopped: bool) -> Table:
-    run = history.status
+    run = _with_actual_wait(history.status, is_stopped)
     cells = {"Actor": actor_link(group, run.key), **_attributes(run)}
     if run.latest_output is not None:
         cells["Latest output"] = code(run.latest_output)
@@ -232,8 +239,6 @@ def _outcome(group: str, history: RunHistory, is_stopped: bool) -> Table:
         cells["Result"] = code(history.result)
     elif run.error:
         cells["Error"] = error(run.error)
-    elif is_stopped and run.state in ("running", "queued"):
-        cells["Waiting for"] = "a program to run the island"
     elif not run.has_ended:
         cells["Waiting for"] = texts.plain(run.waits_for or "its actor")
     return Table("Summary", list(cells), [list(cells.values())], "")

@@ -35,6 +35,7 @@ _MAX_PARTS = 100  # segments in the overview strip
 _MAX_BARS = 20  # per row
 _TONES = "bad", "warning", "accent", "good", "neutral"  # the most urgent first
 _STEP_TONES = {"failed": "bad", "running": "accent", "waiting": "accent", "cancelled": "neutral"}
+_REQUESTED_EVENTS = "retry", "cancel"  # notable, but somebody asked for them
 _REPLAY = (
     "A host replayed the journal, for example after a crash or a deployment. Only steps without an "
     "outcome were restarted."
@@ -118,7 +119,8 @@ def _step_row(number: int, step: paxos_ray.RunStep, is_stopped: bool) -> Row:
 def _event_row(number: int, event: paxos_ray.RunEvent, method: str) -> Row:
     text = _REPLAY if event.kind == "resume" else event_value(event, method)
     bar = Bar("wait" if event.since else "event", event.since or event.time, event.time, text)
-    tone = "warning" if event.kind in PROBLEM_EVENTS else "neutral"
+    is_warning = event.kind in PROBLEM_EVENTS and event.kind not in _REQUESTED_EVENTS
+    tone = "warning" if is_warning else "neutral"
     return Row(number, event.kind, event_name(event), tone, [bar])
 
 

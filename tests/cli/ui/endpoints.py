@@ -17,7 +17,10 @@ class Page:
         return self._endpoints["objects"]("shop", search, kind, start)
 
     def sheet(self, name: str, **parameters: str) -> Any:
-        sheet = self._endpoints["sheet"]("shop", name, **parameters)["sheet"]
+        response = self._endpoints["sheet"]("shop", name, **parameters)
+        if "problem" in response:
+            raise LookupError(response["problem"])
+        sheet = response["sheet"]
         return {**sheet["facts"], **{table["title"]: table for table in sheet["tables"]}}
 
     def rows(self, name: str, title: str, **parameters: str) -> list[list[str]]:

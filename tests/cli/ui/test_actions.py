@@ -284,6 +284,15 @@ def test_requests_are_pending_behind_a_long_backlog(embedded, monkeypatch):
     assert pending().startswith("unknown")
 
 
+def test_a_pending_cancellation_is_recorded_again_only_with_new_options(embedded, act):
+    start(embedded, "approve", "waiting")
+    embedded.shutdown()
+    for options in ({}, {"children": "on"}, {"force": "on"}):
+        assert act("cancel", **options)["message"] == "Cancellation requested."
+        assert "already pending" in act("cancel", **options)["message"]
+    assert len(recorded(secret.attach("shop"))) == 3
+
+
 def test_cancelling_an_ended_run_is_recorded_only_if_it_matters(embedded, act):
     run = start(embedded, "approve", "waiting")
     run.cancel()
@@ -296,14 +305,14 @@ def test_cancelling_an_ended_run_is_recorded_only_if_it_matters(embedded, act):
     assert "had already failed" in event
 
 
-def test_the_replay_of_a_retry_is_not_a_problem(embedded):
+def test_a_retry_or_its_replay_is_not_a_problem(embedded):
     run = start(embedded, "place", "failed")
     embedded.counter("funds").increment()
     run.retry()
     reaches(run, "completed")
     assert "resume" in [event.kind for event in run.history().events]
     sheet = live_endpoints(folders.islands)["sheet"](**TARGET, choice="problems")["sheet"]
-    assert sorted(row["name"] for row in sheet["timeline"]["rows"]) == ["charge", "retried"]
+    assert [row["name"] for row in sheet["timeline"]["rows"]] == ["charge"]
 
 
 def test_a_repeated_request_sends_one_signal_and_records_no_user_data(embedded, act):

@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from threading import Event
 
 import pytest
@@ -13,6 +14,7 @@ from paxos_ray.cli import folders, secret
 from paxos_ray.cli.ui import monitor
 from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.server import PageServer
+from paxos_ray.island.viewer import Viewer
 from paxos_ray.remote_clients import stored_folder
 from tests.cli.refunds import Refund, reaches
 from tests.cli.ui import made_up
@@ -105,6 +107,9 @@ def test_a_killed_program_shows_in_every_view_and_in_status(worker, tmp_path, br
             until(browser, lambda: "No program is running" in text_of(browser, "[role=alert]"))
             assert is_dimmed(browser)
             assert "running" not in text_of(browser, ".badge, .facts dd, .choices")
+        assert "waits for a program" in text_of(browser, "table")
+        resources = text_of(browser, ".resources").lower()
+        assert "disk" in resources and "memory" not in resources and "hosts" not in resources
         browser.get(f"{server.url}#view=islands")
         until(browser, lambda: text_of(browser, ".islands .outdated .badge.bad") == "No program")
     shown = program("status", "shop", "--address", state).out
@@ -112,6 +117,67 @@ def test_a_killed_program_shows_in_every_view_and_in_status(worker, tmp_path, br
     assert "hosts 0" in shown and "1 interrupted" in shown
     printed = json.loads(program("status", "shop", "--address", state, "--json").out)
     assert printed["health"] == "degraded"
+
+
+def test_a_program_that_dies_during_a_request_is_not_shown_as_running(
+    worker, tmp_path, patient_page, monkeypatch
+):
+    def describe_after_death(viewer, name):
+        worker.kill()
+        worker.wait()
+        soon.until(lambda: folders.lacks_program("shop"))
+        return describe(viewer, name)
+
+    describe = Viewer.describe
+    monkeypatch.setattr(monitor, "POLL_INTERVAL_S", 0.0)
+    monkeypatch.setattr(Viewer, "describe", describe_after_death)
+    with folders.opened(str(tmp_path / "state")):
+        endpoints = live_endpoints(folders.islands)
+        assert endpoints["island"]("shop")["runs"]
+        shown = endpoints["sheet"]("shop", "orders", key="text:ann", run="r")
+        assert shown["island"]["health"] == "stopped"
+        assert shown["sheet"]["facts"]["State"] == "interrupted"
+        monkeypatch.setattr(monitor, "_card", lambda *_: 1 / 0)
+        assert endpoints["island"]("shop")["runs"] is None  # the last card says "running"
+
+
+@pytest.mark.parametrize("route", ["island=shop&view=objects", "view=islands"])
+def test_a_view_is_dated_by_the_last_report_of_health(shop, browser, monkeypatch, route):
+    known = monitor.KnownState(made_up.status(), seen_at=time.time() - 3_600)
+    monkeypatch.setattr(monitor.Monitor, "knowledge", lambda _: known)
+    server = PageServer("index.html", live_endpoints(lambda: ["shop"], lambda _: shop))
+    with server.in_background():
+        browser.get(f"{server.url}#{route}")
+        expected = time.strftime("%H:%M:%S", time.localtime(known.seen_at))
+        until(browser, lambda: text_of(browser, ".freshness time") == expected)
+
+
+@pytest.mark.parametrize(
+    ("error", "word"),
+    [(paxos_ray.UnknownIsland("raw"), "Shut down"), (paxos_ray.TimedOut("raw"), "No response")],
+)
+def test_a_view_that_cannot_be_read_shows_the_health(shop, browser, monkeypatch, error, word):
+    def fail(*_, **__):
+        raise error
+
+    shop.counter("sold").increment(1_043)
+    server = PageServer("index.html", live_endpoints(lambda: ["shop"], lambda _: shop))
+    with server.in_background():
+        browser.get(f"{server.url}#island=shop&view=objects&object=sold")
+        until(browser, lambda: "1,043" in text_of(browser))
+        with monkeypatch.context() as outage:
+            outage.setattr(shop, "status", fail)
+            outage.setattr(Viewer, "read_all", fail)
+            shows(browser, word)
+            assert "1,043" in text_of(browser) and is_dimmed(browser)
+            browser.get(f"{server.url}#island=shop&view=runs")
+            until(browser, lambda: "1,043" not in text_of(browser))
+            shows(browser, word)
+            assert "raw" not in text_of(browser) and "as of" not in text_of(browser)
+        browser.get(f"{server.url}#island=shop&view=objects&object=gone")
+        until(browser, lambda: "no object named 'gone'" in text_of(browser, ".view"))
+        shows(browser, "Live")
+        until(browser, lambda: "Healthy" in browser.title)
 
 
 @pytest.mark.parametrize("view", ["", "objects"])

@@ -10,6 +10,7 @@ import paxos_ray
 from paxos_ray.cli.ui import monitor
 from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.server import PageServer
+from tests.cli.ui import made_up
 from tests.cli.ui.browsing import LIMIT_S, Keys, ask, has_focus, press, set_screen, text_of, until
 
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -67,10 +68,14 @@ def test_an_island_that_hangs_does_not_hold_up_the_page(
     released.set()
 
 
+@pytest.mark.parametrize(("node", "health"), [("a", "healthy"), ("embedded", "degraded")])
 def test_an_island_that_has_stopped_responding_is_no_longer_called_healthy(
-    shop: Any, server: PageServer, monkeypatch: pytest.MonkeyPatch
+    shop: Any, server: PageServer, monkeypatch: pytest.MonkeyPatch, node: str, health: str
 ) -> None:
-    overview(server, "healthy")
+    status = made_up.status(**{node: "leader"})
+    status.health, status.archive = health, None
+    shop.status = lambda **_: status
+    overview(server, health)
     monkeypatch.setattr(monitor, "PATIENCE_S", 0.05)
     monkeypatch.setattr(monitor, "LATE_S", 0.0)
     released = Event()

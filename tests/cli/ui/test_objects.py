@@ -79,7 +79,7 @@ def test_every_kind_is_listed_and_opened_without_a_majority_or_a_session(
 
 def test_looking_at_what_does_not_exist_creates_nothing(shop: Any, page: Page) -> None:
     carts = shop.actors("carts", Cart)
-    with pytest.raises(paxos_ray.UnknownObject):
+    with pytest.raises(LookupError, match="no object named 'stock'"):
         page.sheet("stock")
     with pytest.raises(LookupError, match="no actor with the key 'ann'"):
         page.sheet("carts", key="text:ann")
@@ -258,6 +258,20 @@ def test_a_dead_message_links_to_an_actor_that_was_never_created(shop: Any, page
     shop.actors("jobs", Job, attempts=1)["ann"].fail.send()
     ((_, actor, *_),) = until(lambda: page.sheet("jobs")["Dead messages"]["rows"])
     assert page.sheet("jobs", key=actor["link"]["key"])["State"]["empty"] == "Not created yet."
+
+
+def test_an_actor_leads_to_its_dead_messages(shop: Any, page: Page) -> None:
+    jobs = shop.actors("jobs", Job, attempts=1)
+    jobs["ann"].fail.send()
+    until(jobs.dead)
+    ((cell,),) = page.sheet("jobs", key="text:ann")["Dead messages"]["rows"]
+    assert cell == {"text": "1 dead message", "link": {"object": "jobs"}}
+    assert "Dead messages" not in page.sheet("jobs", key="text:bob")
+    for key in range(PAGE_ROWS):
+        jobs[key].fail.send()
+    until(lambda: jobs.status().dead > PAGE_ROWS)
+    ((text,),) = page.rows("jobs", "Dead messages", key="text:bob")
+    assert text == "This actor may have some of the group's 51"
 
 
 def test_running_turns_methods_and_last_errors(shop: Any, page: Page) -> None:

@@ -15,12 +15,15 @@ export const RUNNING = ["healthy", "degraded", "down"];
  * Assess the last response, which arrived at `loadedAt`.
  *
  * `lapse` is the key in `HEALTH` that says why the view is not live, if it is not. `time` is when
- * its data was read. Only responses built from the island's cached status have an `age_s`.
+ * the island last reported its health, which can be well before the response.
  */
 export function freshnessOf({ data, error, loadedAt, paused }) {
   const island = data?.island;
-  const time = data && island?.age_s !== null ? loadedAt - (island?.age_s ?? 0) : null;
-  const isLate = Date.now() / 1000 - loadedAt > STALE_S;
+  const running = data?.islands?.filter(({ health }) => RUNNING.includes(health)) ?? [];
+  const times = running.map((each) => each.seen_at);
+  const time = island ? island.seen_at : data && Math.min(loadedAt, ...times);
+  // Reads from an island that is known to be unresponsive are always late.
+  const isLate = Date.now() / 1000 - loadedAt > STALE_S && island?.health !== "unknown";
   const lapsed = (lapse, reason) => ({ lapse, reason, time });
   if (paused || document.hidden) return lapsed("paused", "This page is paused.");
   if (error) {
@@ -32,6 +35,12 @@ export function freshnessOf({ data, error, loadedAt, paused }) {
   if (island && !RUNNING.includes(island.health)) return lapsed(island.health, island.reason);
   if (island?.age_s > STALE_S) return lapsed("stale", "The island has not responded recently.");
   return { time };
+}
+
+/** If the island could not be read, keep the previous content and its time under the new health. */
+export function withLastContent(data, previous) {
+  if (data.problem !== "" || !previous) return data;
+  return { ...previous, island: { ...data.island, seen_at: previous.island.seen_at } };
 }
 
 /** Return the data with its islands' health replaced by the lapse, if there is one. */

@@ -6,7 +6,7 @@
 import { html, rememberFocus, update } from "../dom.js";
 import { eventsView } from "./events.js";
 import { clock } from "./format.js";
-import { freshnessOf, lapseNotice, withLapse } from "./freshness.js";
+import { freshnessOf, lapseNotice, withLapse, withLastContent } from "./freshness.js";
 import { islandsView } from "./islands.js";
 import { objectsView, runsView, sheetView } from "./objects.js";
 import { overview } from "./overview.js";
@@ -43,7 +43,11 @@ async function refresh() {
   const outcome = await viewOf(route)
     .load(route)
     .then(
-      (data) => ({ data, error: null, loadedAt: Date.now() / 1000 }),
+      (data) => ({
+        data: withLastContent(data, state.data),
+        error: null,
+        loadedAt: Date.now() / 1000,
+      }),
       (error) => ({ error }),
     );
   if (request !== lastRequest) return;
@@ -116,7 +120,7 @@ function draw() {
         "data-key": placeOf(route),
         "aria-busy": String(!data && !error),
       },
-      data ? viewOf(route).draw(data, route, draw) : !error && html("p", {}, "Loading…"),
+      data ? content(data, route) : !error && html("p", {}, "Loading…"),
     ),
   );
   restoreFocus();
@@ -124,6 +128,11 @@ function draw() {
     const text = route[field.name] ?? "";
     if (field.value !== text) field.value = text;
   }
+}
+
+function content(data, route) {
+  if (data.problem === undefined) return viewOf(route).draw(data, route, draw);
+  return data.problem ? html("p", { class: "card" }, `Not found: ${data.problem}`) : null;
 }
 
 function bar({ lapse, time }) {
