@@ -110,16 +110,32 @@ durable.workflows.contexts  durable.workflow_contexts.run       RunContext
 durable.workflows.contexts  durable.workflow_contexts.step      StepContext
 embedding.clients.folder_client remote_clients.routing_client   folder_client
 embedding.clients.island    remote_clients.island               ClientIsland GatewayIsland
+handles.map                 handles.former_methods              _Transaction=FormerMethod
+handles.map_methods         handles.former_methods              Increment=FormerMethod
+handles.queue               handles.former_methods              _Settling=FormerMethod
+handles.queue               handles.former_methods              _SettlingCall=FormerCall
+handles.queue_methods       handles.former_methods              Ask=FormerMethod Cancel=FormerMethod
+handles.queue_methods       handles.former_methods              Request=FormerMethod
+handles.queue_methods       handles.former_methods              Settling=FormerMethod
+handles.queue_methods       handles.former_methods              State=FormerMethod
+handles.queue_methods       handles.former_methods              Tickets=FormerMethod
+handles.set                 handles.former_methods              _Page=FormerMethod
+handles.standard            handles.former_methods              Call=FormerCall Change=FormerMethod
+handles.standard            handles.former_methods              Query=FormerMethod
 handles.waiting             handles.steps                       NotSent
 machines.barrier            machines.standard.barrier           Barrier
 machines.counter            machines.standard.counter           Counter
 machines.election           machines.standard.election          Election
 machines.exceptions         machines.user_code.exceptions       _remade
+machines.grants             handles.former_methods              Grants=FormerPart Held=FormerPart
+machines.items              handles.former_methods              Items=FormerPart
+machines.jobs               handles.former_methods              Jobs=FormerPart
 machines.journal            machines.replica.log_entries        LogEntry LogOperation
 machines.likeness           machines.pickling.structural_digest _Empty
 machines.list               machines.standard.list              List
 machines.lock               machines.standard.lock              Lock
 machines.map                machines.standard.map               Map
+machines.numbered           handles.former_methods              Numbered=FormerPart
 machines.pickling.by_name   machines.user_code.by_name          fill_function inner_function
 machines.pickling.by_name   machines.user_code.by_name          named_member
 machines.pickling.by_name   machines.user_code.stored_code      load_code
@@ -134,8 +150,11 @@ machines.semaphore          machines.standard.semaphore         Semaphore
 machines.sequence           machines.standard.sequence          Sequence
 machines.set                machines.standard.set               Set
 machines.standard           machines.standard.base              Standard
+machines.standard           handles.former_methods              Method=FormerPart
 machines.travel             machines.user_code.by_value         add_former_names resolve
 machines.travel             machines.user_code.by_value         start_sharing
+machines.values             handles.former_methods              Kind=FormerPart V=FormerPart
+machines.values             handles.former_methods              is_plain=FormerPart
 simulation.diagram          recording.diagram                   Diagram
 simulation.guarantees       simulation.histories.read_guarantees Broken
 simulation.histories        simulation.histories.history        HistoryRecorder InvalidHistory
@@ -159,12 +178,19 @@ wire.story                  wire.events                         IslandEvent
 Modules are relative to `paxos_ray`. A renamed object is written `Released=Current`.
 """
 
-_PACKAGES = (
+_STILL_PRESENT = (
+    "handles.map",
+    "handles.map_methods",
+    "handles.queue",
+    "handles.queue_methods",
+    "handles.set",
+    "handles.standard",
     "machines.replica",
     "machines.standard",
+    "machines.values",
     "simulation.histories",
 )
-"""Released modules whose names now belong to packages. These use `finder` themselves."""
+"""Released modules whose names a module or package still has. These call `serve_names`."""
 
 NAMES: dict[str, dict[str, tuple[str, str]]] = {}
 """Maps each released module and name to the current module and name."""
@@ -176,7 +202,7 @@ for _row in _TABLE.strip().splitlines():
         NAMES.setdefault(f"{PACKAGE}.{_released}", {})[_old] = f"{PACKAGE}.{_present}", _new or _old
 
 
-def finder(released: str) -> Callable[[str], Any]:
+def _finder(released: str) -> Callable[[str], Any]:
     """Return a released module's `__getattr__`, which imports from the current modules."""
     names = NAMES.get(released, {})
 
@@ -194,13 +220,18 @@ def finder(released: str) -> Callable[[str], Any]:
     return find
 
 
+def serve_names(module: str) -> None:
+    """Let a module that still exists serve its released names, hidden from type checkers."""
+    vars(sys.modules[module])["__getattr__"] = _finder(module)
+
+
 # Cloudpickle pickles a class by name only if its module is already in `sys.modules`.
 # If a pickle is what first imports the package, the module's parents must exist too.
 _PARENTS = "actors", "actors.standard", "embedding.clients", "machines.pickling"
 for _name in (*(f"{PACKAGE}.{_parent}" for _parent in _PARENTS), *NAMES):
-    if _name.removeprefix(f"{PACKAGE}.") not in _PACKAGES:
+    if _name.removeprefix(f"{PACKAGE}.") not in _STILL_PRESENT:
         sys.modules[_name] = ModuleType(_name)
-        vars(sys.modules[_name]).update(__getattr__=finder(_name), __path__=[])
+        vars(sys.modules[_name]).update(__getattr__=_finder(_name), __path__=[])
 
 
 _DIGEST_NAMES = {

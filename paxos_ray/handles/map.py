@@ -8,7 +8,7 @@ from paxos_ray.handles.map_methods import Get, MapIncrement, Transaction
 from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject, scan_pages
 from paxos_ray.machines.standard.map import Map as Machine
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.released_names import keep_names
+from paxos_ray.released_names import keep_names, serve_names
 
 
 class Map[V = Any](StandardObject):
@@ -82,3 +82,6 @@ class Map[V = Any](StandardObject):
 
 
 keep_names(__name__)
+
+
+serve_names(__name__)  # for methods that 0.3 to 0.5 pickled

@@ -19,6 +19,7 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments, TooLarge
 from paxos_ray.machines.standard.map import Map as Machine
 from paxos_ray.machines.values.checks import Duration
+from paxos_ray.released_names import serve_names
 from paxos_ray.wire.settings import Limits
 
 if TYPE_CHECKING:
@@ -190,3 +191,6 @@ def _convert_parts(parts: Any, convert: Convert) -> Any:
     if not isinstance(parts, list | tuple):
         return parts
     return [convert(part) if isinstance(part, list | tuple) else part for part in parts]
+
+
+serve_names(__name__)  # for methods that 0.3 to 0.5 pickled

@@ -26,7 +26,7 @@ from paxos_ray.handles.steps import Steps, answer_to, ask, send, wait, wait_asyn
 from paxos_ray.machines.errors import OperationFailed, QueueFull
 from paxos_ray.machines.standard.queue import Queue as Machine
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.released_names import keep_names
+from paxos_ray.released_names import keep_names, serve_names
 from paxos_ray.wire.errors import NoQuorum, OutcomeUnknown, TimedOut
 
 
@@ -471,3 +471,6 @@ class Queue[V = Any](GrantingHandle):
 
 
 keep_names(__name__)
+
+
+serve_names(__name__)  # for methods that 0.3 to 0.5 pickled

@@ -26,6 +26,7 @@ from paxos_ray.machines.errors import InvalidArguments, TooLarge
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.standard.queue import KEPT_FROM
 from paxos_ray.machines.standard.queue_items import TAKEN
+from paxos_ray.released_names import serve_names
 from paxos_ray.wire.errors import InvalidArgument
 
 
@@ -245,3 +246,6 @@ def _decode_value(queue: StandardObject, stored: Any) -> Any:
         return queue._decode(stored)  # noqa: SLF001 - this module is part of the handle
     except UnreadableValue as error:
         return error
+
+
+serve_names(__name__)  # for methods that 0.3 to 0.5 pickled

@@ -9,6 +9,7 @@ from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject
 from paxos_ray.machines.standard.base import PAGE_BYTES, PAGE_ENTRIES
 from paxos_ray.machines.standard.set import Set as Machine
 from paxos_ray.machines.values.checks import Duration
+from paxos_ray.released_names import serve_names
 
 _PageQuery = QueryMethod
 """A `Set.page` that a release up to 0.14 stored refers to this name."""
@@ -61,3 +62,6 @@ class Set[V = Any](StandardObject):
     def _decode_change(self, change: Change) -> Change:
         decoded = super()._decode_change(change)
         return change if decoded is change else replace(decoded, key=decoded.event[1])
+
+
+serve_names(__name__)  # for methods that 0.3 to 0.5 pickled

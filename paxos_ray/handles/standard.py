@@ -29,7 +29,7 @@ from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import waits_through_outage
-from paxos_ray.client.streams.event_buffer import Change
+from paxos_ray.client.streams.event_buffer import Change as Event  # `Change` is a released name
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.objects import check_name
@@ -46,6 +46,7 @@ from paxos_ray.machines.standard.method_spec import MethodSpec
 from paxos_ray.machines.user_code.annotations import signature_of
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.convert import is_about_model
+from paxos_ray.released_names import serve_names
 from paxos_ray.wire.errors import NoQuorum, PaxosError, TimedOut
 
 if TYPE_CHECKING:
@@ -124,7 +125,7 @@ class StandardObject(Watchable, Identified):
         """Decode a stored value for the caller. Raises `UnreadableValue`."""
         return stored if self._value_type is None else self._value_type.decode(stored)
 
-    def _decode_change(self, change: Change) -> Change:
+    def _decode_change(self, change: Event) -> Event:
         if self._value_type is None or change.event[0] not in self._events_with_values:
             return change
         annotation = self._events_with_values[change.event[0]]
@@ -172,8 +173,9 @@ class MachineMethod[**P, R]:
         wire_name = state["wire_name"]
         class_name = wire_name.partition(".")[0].title().replace("_", "")
         members = vars(getattr(import_module(__package__), class_name)).values()
-        namesakes = (each for each in members if getattr(each, "wire_name", "") == wire_name)
-        vars(self).update(vars(max(namesakes, key=lambda each: type(each) is type(self))))
+        current = next(each for each in members if getattr(each, "wire_name", "") == wire_name)
+        self.__class__ = type(current)
+        vars(self).update(vars(current))
 
     @overload
     def __get__(self, handle: None, owner: type) -> Self: ...
@@ -261,6 +263,11 @@ class StandardCall[**P, R](Method[R]):
 
     def __repr__(self) -> str:
         return f"{self._machine_method!r} of {self._object!r}"
+
+    def _load_verb(self, method: MachineMethod[P, R]) -> None:
+        self._machine_method, self._delay_ms = method, 0
+
+    _verb = property(fset=_load_verb)  # the slot's name in pickles from 0.5
 
     @property
     def __signature__(self) -> inspect.Signature:
@@ -423,3 +430,6 @@ def scan_pages[T](read: ReadPage[T]) -> Iterator[T]:
     while cursor is not None:
         entries, cursor = read(cursor)
         yield from entries
+
+
+serve_names(__name__)  # for methods that 0.3 to 0.5 pickled

@@ -1,6 +1,8 @@
 """Users store a standard object's method, such as `queue.put`, like any other handle."""
 
+import builtins
 import pickle
+from datetime import date
 
 import cloudpickle
 import pytest
@@ -17,8 +19,7 @@ import cloudpickle, paxos_ray
 methods = {}
 for kind in "Map Queue Lock Semaphore Election Barrier Sequence List Set RateLimiter".split():
     if cls := getattr(paxos_ray, kind, None):
-        handle = object.__new__(cls)
-        handle._client, handle._object, handle._value_type = None, "x", None
+        handle = cls(None, "x")
         for name in dir(cls):
             if name[0] != "_" and hasattr(getattr(cls, name, None), "wire_name"):
                 methods[kind, name] = getattr(handle, name)
@@ -61,3 +62,48 @@ def test_a_stored_method_can_be_called(paxos_island):
     with pytest.raises(paxos_ray.InvalidArguments):
         put(object(), 3)
     assert paxos_island.map("x").get("rope") == 3
+
+
+@pytest.mark.parametrize("version", ["0.3.0", "0.4.0", "0.5.0"])
+def test_the_first_releases_methods_become_this_releases(version):
+    stored = evaluate(version, METHODS, "{key: cloudpickle.dumps(methods[key]) for key in methods}")
+    assert len(stored) > 100
+    for (kind, name), pickled in stored.items():
+        call = pickle.loads(pickled)
+        current = getattr(getattr(paxos_ray, kind), name)
+        if name == "request" and version != "0.5.0":  # it had no `keep_ms`
+            current = current._unkept
+        assert call._machine_method._spec is current._spec, (kind, name)
+        again = pickle.loads(cloudpickle.dumps(call))
+        assert (again._machine_method, again._object, again._delay_ms) == (current, "x", 0)
+
+
+IN_USE = """
+import builtins, cloudpickle, datetime, paxos_ray
+
+class Client:
+    def __reduce__(self):
+        return getattr, (builtins, "client_of_the_test")
+
+stock, jobs = paxos_ray.Map(Client(), "stock"), paxos_ray.Queue(Client(), "jobs")
+methods = [stock.put, stock.get.options(consistency="eventual"), jobs.offer, jobs.peek]
+"""
+
+
+@pytest.mark.parametrize("version", ["0.3.0", "0.5.0", "0.6.0"])
+def test_the_first_releases_methods_can_be_called(version, paxos_island, monkeypatch):
+    monkeypatch.setattr(builtins, "client_of_the_test", paxos_island._client, raising=False)
+    put, get, offer, peek = pickle.loads(evaluate(version, IN_USE, "cloudpickle.dumps(methods)"))
+    put("rope", 3)
+    put.remote("sail", 1).result()
+    offer("mend")
+    assert (paxos_island.map("stock").get("sail"), get.consistency) == (1, "eventual")
+    assert get.options(consistency="linearizable")("rope") == 3
+    assert peek() == paxos_island.queue("jobs").peek() != []
+
+
+def test_a_typed_method_of_0_5_converts_its_values(paxos_island, monkeypatch):
+    monkeypatch.setattr(builtins, "client_of_the_test", paxos_island._client, raising=False)
+    typed = "cloudpickle.dumps(paxos_ray.Map(Client(), 'days', of=datetime.date).put)"
+    pickle.loads(evaluate("0.5.0", IN_USE, typed))("launch", "2020-02-03")
+    assert paxos_island.map("days", of=date).get("launch") == date(2020, 2, 3)

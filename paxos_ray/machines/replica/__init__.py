@@ -3,6 +3,6 @@
 Sessions store the error messages in replies, so those can change only with a feature level.
 """
 
-from paxos_ray.released_names import finder
+from paxos_ray.released_names import serve_names
 
-__getattr__ = finder(__name__)  # for pickles from releases in which this was a module
+serve_names(__name__)  # for pickles from releases in which this was a module

@@ -1,5 +1,5 @@
 """The standard objects: counter, map, queue, lock and the others."""
 
-from paxos_ray.released_names import finder
+from paxos_ray.released_names import serve_names
 
-__getattr__ = finder(__name__)  # for pickles from releases in which this package was a module
+serve_names(__name__)  # for pickles from releases in which this package was a module

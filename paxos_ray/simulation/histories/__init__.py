@@ -1,5 +1,5 @@
 """Client call histories and their consistency checks."""
 
-from paxos_ray.released_names import finder
+from paxos_ray.released_names import serve_names
 
-__getattr__ = finder(__name__)  # for pickles from releases where this was a module
+serve_names(__name__)  # for pickles from releases where this was a module
