@@ -27,7 +27,8 @@ async def cached_model(name: str) -> Model | None:
         # The method has a thread of its own, and only reads what the model supports.
         return _model_for(name, None)
     if (step := current(paxos_ray.StepContext)) is not None:
-        place = asyncio.get_running_loop(), weakref.ref(step.island)  # each host has its own
+        island = step._group.island  # noqa: SLF001 - one per host, whereas `step.island` is per step
+        place = asyncio.get_running_loop(), weakref.ref(island)
         return await asyncio.to_thread(_model_for, name, place)
     return None
 
