@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 current: StoredFolder | None = None
 """The directory that the running command uses, if any."""
 
+_announced: set[str] = set()
+
 
 @contextmanager
 def opened(address: str) -> Iterator[StoredFolder]:
@@ -45,6 +47,7 @@ def opened(address: str) -> Iterator[StoredFolder]:
         yield folder
     finally:
         current = None
+        _announced.clear()
         folder.close()
 
 
@@ -54,11 +57,17 @@ def attach(name: str, secret: bytes | None) -> paxos_ray.Island:
         return gateways.attach(name, secret)
     if (folder := current) is None:
         return paxos_ray.attach(name, secret=secret)
-    is_first = not folder.is_attached(name)
     island = folder.attach(name, secret)
-    if is_first and err.is_terminal and not folder.has_program(name):
-        say(f"No program is running the island {name}, so its runs and timers wait.", style="dim")
+    if err.is_terminal:
+        announce_stop(name)
     return island
+
+
+def announce_stop(name: str) -> None:
+    """Tell the user, once per command, if `lacks_program` is true."""
+    if name not in _announced and lacks_program(name):
+        _announced.add(name)
+        say(f"No program is running the island {name}, so its runs and timers wait.", "yellow")
 
 
 def islands() -> list[str]:

@@ -175,10 +175,6 @@ class StoredFolder:
                 self._attached[name] = proxy, Island(name, proxy.clients[0])
             return self._attached[name][1]
 
-    def is_attached(self, name: str) -> bool:
-        """Return whether `attach` has returned this island."""
-        return name in self._attached
-
     def has_program(self, name: str) -> bool:
         """Return whether a program is running this island, which must be attached."""
         return not self._attached[name][0].owner.is_visitor

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -24,6 +25,7 @@ from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.remote_clients import stored_folder
 from paxos_ray.remote_clients.stored_folder import StoredFolder
 from tests.released.installed import SERVED
+from tests.support.logged_errors import python_path
 from tests.support.soon import SOON_S, until
 
 RELEASED = Path(__file__).parents[1] / "released"
@@ -169,6 +171,74 @@ def test_parents_and_children_are_cancelled_without_the_program(embed, run):
     families = embed().actors("families", Family)
     until(lambda: all(each.has_ended for each in families.runs()))
     assert [each.state for each in families.runs()] == ["cancelled"] * 2
+
+
+KILLED = """
+import os, signal, paxos_ray
+
+def pack():
+    input()
+    os.kill(os.getpid(), signal.SIGKILL)
+
+class Order:
+    @paxos_ray.workflow
+    async def ship(self):
+        await paxos_ray.step(paxos_ray.context().actors["bob"].prepare)
+
+    @paxos_ray.workflow
+    async def prepare(self):
+        await paxos_ray.step(pack)
+
+island = paxos_ray.embed("shop", storage="state", storage_sync=False)
+island.actors("orders", Order, max_runs=5)["ann"].ship.options(run_id="r").start()
+print(flush=True)
+island.serve_forever()
+"""
+
+
+@pytest.mark.slow
+def test_no_command_shows_a_killed_program_as_running(embed, run):
+    command, env = [sys.executable, "-c", KILLED], os.environ | {"PYTHONPATH": python_path()}
+    with subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as ran:
+        try:
+            ran.stdout.readline()
+            child = until(lambda: run("runs ls shop orders --key bob").out).split("\t")[2]
+            show = f"runs show shop orders bob {child}"
+            until(lambda: "step pack, running" in run(show).out)
+            alive = run(show)
+            assert f"process {ran.pid} on node" in alive.out and not alive.err
+            assert "pending" not in alive.out
+            ran.communicate(b"\n", SOON_S)
+        finally:
+            ran.kill()
+    for line, expected in {
+        "runs ls shop orders --key bob --state running": "prepare\tinterrupted",
+        show: "step pack, interrupted",
+        f"{show} --all": "prepare: interrupted",
+        "runs show shop orders ann r": "prepare, interrupted",
+        "actors shop": "0 of ",
+        "actors inspect shop orders bob": "without a host",
+        "actors activity shop orders": "interrupted",
+        "actors limit shop orders max_runs --at-once 6": "0 of ",
+        f"runs signal shop orders bob {child} go": "Sent the signal",
+        f"runs cancel shop orders bob {child}": "1",
+    }.items():
+        code, out, err = run(line)
+        notice, _, more = err.partition("\n")
+        assert code == 0 and notice.startswith("No program is running"), line
+        shown = (out + more).replace("running turns", "")
+        assert expected in shown, (line, shown)
+        assert not re.search("running|runs in host|not responding", shown, re.I), (line, shown)
+    assert "pending: cancellation, 1 signal\n" in run(show).out
+    printed = json.loads(run(show, "--json").out)
+    assert (printed["status"]["state"], printed["host"]) == ("running", None)
+    for line in ("status shop", "actors shop"):
+        assert json.loads(run(line, "--json").out)["actors"][0]["hosts"] == []
+    folder, island = attached()
+    with folder:
+        until(lambda: island.status().leader)  # a command can report before it leads
+        for line in ("status shop", "top shop --count 1"):
+            assert re.search(r"leader\W+none", run(line).out), line
 
 
 def test_the_log_has_the_entries_since_the_start(owner, run):

@@ -76,7 +76,9 @@ def inspection_json(found: ActorInspection) -> dict[str, Any]:
     }
 
 
-def show_activity(group: ActorsStatus, hosts: Collection[HostActivity], silent: list[str]) -> None:
+def show_activity(
+    group: ActorsStatus, hosts: Collection[HostActivity], silent: list[str], is_stopped: bool
+) -> None:
     """Print the hosts' running turns and per-method statistics."""
     from paxos_ray.island.viewer import methods_in, turns_in  # not needed for `--help`
 
@@ -91,7 +93,7 @@ def show_activity(group: ActorsStatus, hosts: Collection[HostActivity], silent: 
         "Steps in progress": sum(host.steps for host in hosts),
     }
     notes = [f"{label}: {count:,}" for label, count in counts.items() if count]
-    notes += [f"Runs: {runs_text(group)}"] if group.runs else []
+    notes += [f"Runs: {runs_text(group, is_stopped)}"] if group.runs else []
     notes += [f"Work is stalled: {host.stall}" for host in hosts if host.stall]
     notes += [f"The host {id} is not responding." for id in silent]
     print_table(f"{group.name}: running turns", turns, notes)

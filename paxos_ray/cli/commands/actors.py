@@ -52,6 +52,7 @@ from paxos_ray.cli.output.status_table import (
     activity_json,
     actors_json,
     actors_table,
+    current_group,
     group_notes,
     limit_notes,
 )
@@ -67,11 +68,13 @@ _PAGE_ITEMS = 200
 def ls(target: IslandTarget) -> None:
     """List the groups of durable actors, with their hosts and messages."""
     with target.attached() as island:
-        groups = island.status(timeout_s=target.timeout).actors
+        folders.announce_stop(target.name)
+        stored, is_stopped = island.status(timeout_s=target.timeout).actors, target.is_stopped
+    groups = [current_group(group, is_stopped) for group in stored]
     if target.as_json:
         target.print_json(actors=[actors_json(group) for group in groups])
     elif groups:
-        notes = [note for group in groups for note in group_notes(group)]
+        notes = [note for group in groups for note in group_notes(group, is_stopped)]
         print_table(f"{target.name}: durable actors", actors_table(groups), notes)
     else:
         say(f"Island {target.name!r} has no durable actors.")
@@ -119,6 +122,8 @@ def inspect(target: ActorTarget) -> None:
     key = target.key
     with target.actors(key) as actors:
         found = target.call(actors.inspect, key)
+        if found and target.is_stopped:
+            found = replace(found, host=None)
     if found is None:
         raise CommandError(f"{target.group!r} has no actor with the key {key!r}", Exit.REFUSED)
     if target.as_json:
@@ -173,14 +178,15 @@ def activity(target: GroupTarget, timeout: Timeout = 10.0) -> None:
     not reached their runs yet are counted as waiting messages but are not listed.
     """
     with target.actors() as actors:
-        status = actors.status(timeout_s=timeout)
-        hosts = actors.activity(timeout_s=timeout)
+        is_stopped = target.is_stopped
+        status = current_group(actors.status(timeout_s=timeout), is_stopped)
+        hosts = {} if is_stopped else actors.activity(timeout_s=timeout)
     silent = [host.id for host in status.hosts if host.pid and host.id not in hosts]
     if target.as_json:
         answers = {id: activity_json(host) for id, host in hosts.items()}
         target.print_json(hosts=answers, silent_hosts=silent, runs=status.runs)
     else:
-        show_activity(status, hosts.values(), silent)
+        show_activity(status, hosts.values(), silent, is_stopped)
 
 
 def call(
@@ -238,7 +244,7 @@ def cancel(target: ActorTarget) -> None:
     a workflow, use `runs cancel`.
     """
     with target.actors(target.key) as actors:
-        is_stopped = folders.lacks_program(target.name)
+        is_stopped = target.is_stopped
         cancelled = 0 if is_stopped else int(actors.cancel(target.key, timeout_s=target.timeout))
     target.print_result(cancelled, cancelled=cancelled)
 
@@ -379,8 +385,9 @@ def limit(
         else:
             change = actors.stop_admission if stop else actors.resume_admission
             target.call(change, limit_name)
-        status = target.call(actors.status)
-    _print_group(target, status, limit_notes(status))
+        is_stopped = target.is_stopped
+        status = current_group(target.call(actors.status), is_stopped)
+    _print_group(target, status, limit_notes(status, is_stopped))
 
 
 def _print_group(

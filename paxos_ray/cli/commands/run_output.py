@@ -21,10 +21,11 @@ from paxos_ray.machines.values.reprs import last_exception
 
 if TYPE_CHECKING:
     from paxos_ray import Run, RunEvent, RunHistory, RunStatus, RunStep, StepAttempt
-    from paxos_ray.island.viewer import Family, Relative
+    from paxos_ray.island.viewer import Family, Relative, Viewer
 
 _MAX_PROBLEMS = 20
 _MAX_UNDER_WAY = 10
+_MAX_SIGNALS = 50
 SHOWN_NAMES = 20
 PROBLEM_EVENTS = "resume", "retry", "cancel", "unread signal", "unread request"
 _INPUT_EVENTS = "signal", "unread signal", "request", "unread request"
@@ -136,6 +137,21 @@ def remark(run: RunStatus) -> str:
     return f"waits for {run.waits_for}" if run.waits_for else last_exception(run.error or "")
 
 
+def pending_text(viewer: Viewer, group: str, run: RunStatus) -> str:
+    """Describe the cancellation and signals that have yet to reach a run, or return `""`."""
+    if run.has_ended:
+        return ""
+    try:
+        is_cancelled, signals = viewer.pending(group, run.key, run.id, _MAX_SIGNALS + 1)
+    except paxos_ray.UnknownMethod:
+        return "unknown until the island is upgraded"
+    parts = ["cancellation"] if is_cancelled else []
+    if signals:
+        over = "over " if signals > _MAX_SIGNALS else ""
+        parts.append(over + texts.count(min(signals, _MAX_SIGNALS), "signal"))
+    return ", ".join(parts)
+
+
 def phase_text(attempt: StepAttempt) -> str:
     """Describe what a detached attempt's process is doing, or return `""` if it has none."""
     if attempt.phase is None:
@@ -150,10 +166,10 @@ def process_text(attempt: StepAttempt) -> str:
     return f"in process {attempt.pid} on {attempt.address}"
 
 
-def status_row(run: RunStatus) -> list[object]:
+def status_row(run: RunStatus, is_stopped: bool) -> list[object]:
     """Return the fields for a run's row in a listing."""
-    key = texts.key_text(run.key)
-    row = [run.number, key, run.id, run.method, run.state, moment(run.created), remark(run)]
+    key, state = texts.key_text(run.key), texts.state_text(run.state, is_stopped)
+    row = [run.number, key, run.id, run.method, state, moment(run.created), remark(run)]
     output = "" if run.latest_output is None else texts.literal(run.latest_output, 200)
     row += [output, f"version {version_text(run)}" if run.version else ""]
     options = {"tenant": run.tenant, "priority": run.priority, "tags": run.tags}
@@ -215,7 +231,9 @@ def event_value(event: RunEvent, method: str) -> str:
     return texts.literal(event.value) if event.kind in _INPUT_EVENTS else ""
 
 
-def history_lines(group: str, history: RunHistory, is_whole: bool) -> Iterator[str]:
+def history_lines(
+    group: str, history: RunHistory, is_whole: bool, is_stopped: bool
+) -> Iterator[str]:
     """Yield a run's heading, step summary, indented events and attempts, and outcome.
 
     Most events and attempts are omitted unless `is_whole` is set.
@@ -224,7 +242,8 @@ def history_lines(group: str, history: RunHistory, is_whole: bool) -> Iterator[s
     counts = f"{texts.count(run.steps, 'completed step')}, {texts.count(run.outputs, 'output')}"
     if history.dropped_outputs:
         counts += f" (the oldest {history.dropped_outputs:,} were dropped)"
-    yield f"run {run.id!r} of {group}[{run.key!r}].{run.method}: {run.state}, {counts}"
+    state = texts.state_text(run.state, is_stopped)
+    yield f"run {run.id!r} of {group}[{run.key!r}].{run.method}: {state}, {counts}"
     if run.tenant is not None:
         yield f"tenant: {run.tenant!r}"
     if run.priority:
@@ -235,14 +254,14 @@ def history_lines(group: str, history: RunHistory, is_whole: bool) -> Iterator[s
         yield f"code: version {version_text(run)}"
     if run.misfit:
         yield f"the current code was incompatible: {texts.plain(last_exception(run.misfit), 500)}"
-    yield from _summary_lines(history.steps)
+    yield from _summary_lines(history.steps, is_stopped)
     if run.latest_output is not None:
         yield f"latest output: {texts.literal(run.latest_output)}"
     parts = in_order(history)
     shown = parts if is_whole else _most_urgent(parts)
     for each in shown:
         if isinstance(each, paxos_ray.RunStep):
-            yield from _step_lines(each) if is_whole else _last_attempts(each)
+            yield from (_step_lines if is_whole else _last_attempts)(each, is_stopped)
         else:
             waited = f", after {duration(each.time - each.since)}" if each.since else ""
             text = f"{event_name(each)}{waited}: {event_value(each, run.method)}"
@@ -257,10 +276,11 @@ def history_lines(group: str, history: RunHistory, is_whole: bool) -> Iterator[s
         yield from (run.error or remark(run)).splitlines()
 
 
-def _summary_lines(steps: list[RunStep]) -> Iterator[str]:
+def _summary_lines(steps: list[RunStep], is_stopped: bool) -> Iterator[str]:
     if not steps:
         return
-    rows = [list(TOTALS_COLUMNS), *map(totals_row, totals_by_name(steps, SHOWN_NAMES))]
+    columns = [texts.state_text(name.lower(), is_stopped).capitalize() for name in TOTALS_COLUMNS]
+    rows = [columns, *map(totals_row, totals_by_name(steps, SHOWN_NAMES))]
     name_width, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
     for name, *cells in rows:
         yield "  ".join([name.ljust(name_width), *map(str.rjust, cells, widths)]).rstrip()
@@ -284,21 +304,23 @@ def _is_problem(part: RunStep | RunEvent) -> bool:
     return is_problem(part) if isinstance(part, paxos_ray.RunStep) else part.kind in PROBLEM_EVENTS
 
 
-def _last_attempts(step: RunStep) -> list[str]:
+def _last_attempts(step: RunStep, is_stopped: bool) -> list[str]:
     """Return the first attempt's line, which names the step, and the last two.
 
     Gaps in the attempt numbers show where attempts were omitted.
     """
-    first, *others = _step_lines(step)
+    first, *others = _step_lines(step, is_stopped)
     return [first, *others[-2:]]
 
 
-def _step_lines(step: RunStep) -> Iterator[str]:
+def _step_lines(step: RunStep, is_stopped: bool) -> Iterator[str]:
     label = f" {step.label!r}" if step.label else ""
     for number, attempt in enumerate(step.attempts, 1):
         name = f"step {step.name}{label}" if number == 1 else f"  attempt {number}"
         line = f"  {moment(attempt.began)}  {name}, "
-        line += phase_text(attempt) if attempt.phase and not attempt.ended else attempt.state
+        phase = "" if is_stopped else phase_text(attempt)
+        state = texts.state_text(attempt.state, is_stopped)
+        line += phase if phase and not attempt.ended else state
         if attempt.state == "waiting":
             line += " for its limit"
         if attempt.is_late:
@@ -309,8 +331,8 @@ def _step_lines(step: RunStep) -> Iterator[str]:
             line += f" {process}"
         if step.is_waiting and attempt.ended and number == len(step.attempts):
             line += ", to be tried again"
-        if attempt.phase == "stopping":
-            line += f", {phase_text(attempt)}"
+        if phase and attempt.phase == "stopping":
+            line += f", {phase}"
         if attempt.state == "completed":
             line += f": {texts.literal(step.result, 200)}"
         elif attempt.state in ("running", "abandoned"):
@@ -349,13 +371,13 @@ def family_of(run: Run[Any], is_whole: bool) -> Family:
     return run._family(maxsize if is_whole else _SHOWN_CHILDREN)  # noqa: SLF001 - same package
 
 
-def family_lines(family: Family) -> Iterator[str]:
+def family_lines(family: Family, is_stopped: bool) -> Iterator[str]:
     """Yield lines for the parent, remarks, children and number of omitted children."""
     if family.parent is not None:
-        yield f"parent: {_relative_text(family.parent)}"
+        yield f"parent: {_relative_text(family.parent, is_stopped)}"
     yield from family.remarks
     for child in family.children:
-        yield f"child: {_relative_text(child)}"
+        yield f"child: {_relative_text(child, is_stopped)}"
     if (others := family.total - len(family.children)) > 0:
         why = "see --all" if family.cursor else "not started yet"
         yield f"more children: {others:,} ({why})"
@@ -367,9 +389,10 @@ def family_json(family: Family) -> dict[str, Any]:
     return {"parent": parent, "children": list(map(_relative_json, family.children))}
 
 
-def _relative_text(relative: Relative) -> str:
+def _relative_text(relative: Relative, is_stopped: bool) -> str:
     group, run = relative
-    return f"run {run.id!r} of {group}[{run.key!r}].{run.method}, {run.state}"
+    state = texts.state_text(run.state, is_stopped)
+    return f"run {run.id!r} of {group}[{run.key!r}].{run.method}, {state}"
 
 
 def _relative_json(relative: Relative) -> dict[str, Any]:

@@ -3,11 +3,12 @@
 import sys
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from paxos_ray.cli import folders
+from paxos_ray.cli import folders, secret
 from paxos_ray.cli.commands.interventions import (
     MAY_MOVE,
     may_move,
@@ -31,6 +32,7 @@ from paxos_ray.cli.commands.run_output import (
     family_of,
     history_json,
     history_lines,
+    pending_text,
     remark,
     status_json,
     status_row,
@@ -104,7 +106,9 @@ def ls(
     with until_pipe_closes(), target.actors(filters.actor(key_type)) as actors:
         runs = list_runs(actors, wanted, after or sys.maxsize, count or sys.maxsize, target.timeout)
         for run in runs:
-            print_row(*([to_json(status_json(run))] if as_json else status_row(run)))
+            print_row(
+                *([to_json(status_json(run))] if as_json else status_row(run, target.is_stopped))
+            )
 
 
 def start(
@@ -163,17 +167,24 @@ def show(
     The output shows where each attempt ran and what a detached step is waiting for. With --json,
     see each attempt's `node_id`, `address`, `pid`, `phase` and `resources` fields.
     """
+    from paxos_ray.island.viewer import Viewer  # not needed for `--help`
+
     with target.run() as run:
-        history = target.call(run.history)
-        host = target.call(_host_of, target) if history.status.state == "running" else None
+        history, is_stopped = target.call(run.history), target.is_stopped
+        is_running = history.status.state == "running" and not is_stopped
+        host = target.call(_host_of, target) if is_running else None
+        ask = partial(pending_text, Viewer(secret.attach(target.name)), target.group)
+        pending = "" if target.as_json else target.call(ask, history.status)
         family = target.call(family_of, run, is_whole=is_whole or target.as_json)
     if target.as_json:
         process = host and fields_json(host, "id", "node_id", "pid")
         target.print_json(**history_json(history), **family_json(family), host=process)
         return
-    for line in history_lines(target.group, history, is_whole):
+    for line in history_lines(target.group, history, is_whole, is_stopped):
         print_row(line)
-    for line in family_lines(family):
+    if pending:
+        print_row(f"pending: {pending}")
+    for line in family_lines(family, is_stopped):
         print_row(line)
     if host is not None:
         print_row(f"runs in host {host.id}: process {host.pid} on node {host.node_id}")
@@ -193,11 +204,6 @@ def follow(
     a line is also reported on standard error, and by `dropped`.
     """
     with until_pipe_closes(), target.run() as run:
-        if (
-            folders.lacks_program(target.name)
-            and not run.status(timeout_s=target.timeout).has_ended
-        ):
-            say("No program is running the island. The run will resume when one starts.")
         for each in run.follow(after, timeout_s=timeout):
             if as_json:
                 fields = fields_json(each, "offset", "step", "is_reset", "dropped", "keep")

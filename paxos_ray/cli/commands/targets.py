@@ -97,6 +97,7 @@ def within[T](timeout: float, function: Callable[[], T]) -> T:
 def find_actors(name: str, group: str, timeout: float, key: ActorKey | None = None) -> Actors[Any]:
     """Look up an actor group, printing a hint if `key` seems to have the wrong type."""
     island = secret.attach(name)
+    folders.announce_stop(name)
     try:
         actors = within(timeout, partial(island.actors, group))
     except paxos_ray.UnknownObject, paxos_ray.WrongKind:
@@ -133,6 +134,11 @@ class IslandTarget:
         """Connect and yield the island."""
         with cluster.running(self.address):
             yield secret.attach(self.name)
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the island is embedded and no program is running it. Read it while attached."""
+        return folders.lacks_program(self.name)
 
     def call[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a function that takes no timeout, within `timeout`. Raises `CommandError`."""

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Iterable, Iterator
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray import redact_url
@@ -68,7 +68,7 @@ def status_json(status: IslandStatus) -> dict[str, Any]:
         "government": government and government_json(government),
         "nodes": [fields_json(node) for node in status.nodes],
         "citizens": [fields_json(citizen) for citizen in status.citizens],
-        "actors": [actors_json(group) for group in status.actors],
+        "actors": [actors_json(group) for group in _groups(status)],
         **fields_json(status, "waiting_messages", "dead_messages", "held", *SIZE_FIELDS),
         **fields_json(status, "level", "keeps_level"),
         "events": [fields_json(event) for event in status.events],
@@ -121,17 +121,27 @@ def has_stopped(status: IslandStatus) -> bool:
     return status._is_stopped  # noqa: SLF001 - a program never sees a stopped island
 
 
+def _groups(status: IslandStatus) -> list[ActorsStatus]:
+    """Return an island's groups. See `current_group`."""
+    return [current_group(group, has_stopped(status)) for group in status.actors]
+
+
+def current_group(group: ActorsStatus, is_stopped: bool) -> ActorsStatus:
+    """Remove the hosts of a stopped island's last program, which the store still lists."""
+    return replace(group, hosts=(), settled=False) if is_stopped else group
+
+
 def runs_text(group: ActorsStatus, is_stopped: bool = False) -> str:
     """Format a group's run counts, such as `2 running, 1 failed`."""
     counts = group.runs.items()
     return ", ".join(f"{count:,} {state_text(state, is_stopped)}" for state, count in counts)
 
 
-def group_notes(group: ActorsStatus) -> list[str]:
+def group_notes(group: ActorsStatus, is_stopped: bool = False) -> list[str]:
     """Return lines describing a group's source, versions, limits and retention."""
     retention = (f"{subject} of {group.name}: {text}" for subject, text in retention_texts(group))
     source = [f"code of {group.name}: from source, version {group.version}"] if group.source else []
-    return [*source, *version_notes(group), *limit_notes(group), *retention]
+    return [*source, *version_notes(group), *limit_notes(group, is_stopped), *retention]
 
 
 def version_notes(group: ActorsStatus) -> Iterator[str]:
@@ -145,12 +155,13 @@ def version_notes(group: ActorsStatus) -> Iterator[str]:
         yield f"runs of {group.name} by version: {'; '.join(uses)}"
 
 
-def limit_notes(group: ActorsStatus) -> Iterator[str]:
+def limit_notes(group: ActorsStatus, is_stopped: bool) -> Iterator[str]:
     """Yield a line for each of a group's limits."""
     for name, limit in group.limits.items():
         running, begun = limit_texts(limit)
         rate = f", {'begun' if limit.rate else 'in the last minute'} {begun}" if begun else ""
-        use = f"limit {name} of {group.name}: running {running}{rate}, waiting {limit.waiting:,}"
+        state = state_text("running", is_stopped)
+        use = f"limit {name} of {group.name}: {state} {running}{rate}, waiting {limit.waiting:,}"
         yield "; ".join([use, *limit_remarks(limit)])
 
 
@@ -197,6 +208,8 @@ def cells_of(citizen: CitizenStatus, status: IslandStatus) -> tuple[str, ...]:
     """Return a citizen's cells for `COLUMNS`."""
     nodes = [_address(node) for node in status.nodes if node.id == citizen.node_id]
     process = str(citizen.pid) if citizen.alive else "dead" if citizen.dead else "silent"
+    if has_stopped(status):  # the citizen runs in a command, only to answer it
+        process = "none"
     return citizen.id, citizen.seat, process, "".join(nodes), str(citizen.applied or "")
 
 
@@ -217,17 +230,16 @@ def notes(status: IslandStatus) -> Iterator[str]:
         if citizen.conversion is not None:
             yield f"{citizen.id} is moving its tables to a state file: {citizen.conversion:.0%}"
     is_stopped = has_stopped(status)
-    for group in status.actors:
-        hosts = "0" if is_stopped else _hosts(group)
+    for group in _groups(status):
         yield (
-            f"{group.name} ({group.class_name}): actors {group.actors:,}, hosts {hosts}, "
+            f"{group.name} ({group.class_name}): actors {group.actors:,}, hosts {_hosts(group)}, "
             f"messages waiting {group.waiting:,}, dead {group.dead:,}, timers {group.timers:,}"
         )
         if group.runs:
             steps = sum(host.activity.steps for host in group.hosts if host.activity)
             runs = runs_text(group, is_stopped)
             yield f"runs of {group.name}: {runs}; steps in progress {steps:,}"
-        yield from group_notes(group)
+        yield from group_notes(group, is_stopped)
     if status.waiting_messages or status.dead_messages:
         yield (
             f"messages to objects: waiting {status.waiting_messages:,}, "
