@@ -134,7 +134,8 @@ def _why_degraded(
             return f"Replica {silent[0]} is not responding, but the others are serving."
         names = ", ".join(silent[:_MAX_NAMED]) + (", …" if len(silent) > _MAX_NAMED else "")
         return f"{len(silent)} replicas are not responding ({names}), but the others are serving."
-    if why := _alarm_or_loss(island, report) or why_too_small(report):
+    too_small = why_too_small(report)
+    if why := _alarm_or_loss(island, report) or (None if report.is_growth_planned else too_small):
         return why
     if report.is_embedded:  # its hosts start on demand or raise an alarm
         return None
@@ -142,7 +143,7 @@ def _why_degraded(
         if (group := status_of(name, summary)).running_hosts < group.wanted_hosts:
             wanted_hosts = counted(group.wanted_hosts, "host")
             return f"Group {name!r} is running on {group.running_hosts} of {wanted_hosts}."
-    return None
+    return too_small  # planned growth hides no other reason
 
 
 def _alarm_or_loss(island: str, report: IslandReport) -> str | None:
@@ -159,7 +160,10 @@ def why_too_small(report: IslandReport) -> str | None:
     government = report.progress.government
     wanted = report.progress.target.citizens
     ready = len(government.acclimated) if government else 0
-    return f"Only {ready} of {wanted} replicas are ready." if ready < wanted else None
+    if ready >= wanted:
+        return None
+    opening = "It is growing as planned:" if report.is_growth_planned else "Only"
+    return f"{opening} {ready} of {wanted} replicas are ready."
 
 
 def degrading_alarms_in(island: str, report: IslandReport) -> list[Alarm]:
@@ -213,14 +217,14 @@ def alarms_in(island: str, report: IslandReport) -> list[Alarm]:
         *_environment_alarms(report),
     )
     distinct = {alarm.name: with_caution(alarm, report) for alarm in alarms}.values()
-    if report.is_embedded and (directory := report.progress.settings.storage):
-        folder = os.path.dirname(directory)
-        return [alarm._replace(text=_with_address(alarm.text, folder)) for alarm in distinct]
-    return list(distinct)
+    return [alarm._replace(text=with_address(alarm.text, report)) for alarm in distinct]
 
 
-def _with_address(line: str, folder: str) -> str:
-    """Add `--address` to the commands in an alarm so that they find the embedded island."""
+def with_address(line: str, report: IslandReport) -> str:
+    """Add `--address` to the commands in a line if they need it to find an embedded island."""
+    if not (report.is_embedded and (directory := report.progress.settings.storage)):
+        return line
+    folder = os.path.dirname(directory)
 
     def complete(command: re.Match[str]) -> str:
         options, separator, rest = command[1].partition(" -- ")

@@ -18,7 +18,7 @@ from paxos_ray.coordinator.relaying.quorum import dead_citizens
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.errors import PaxosError
-from paxos_ray.wire.events import to_rows
+from paxos_ray.wire.events import IslandEvent, to_rows
 from paxos_ray.wire.reports import CitizenReport, IslandReport, Node, Progress
 from paxos_ray.wire.requests import ReportDeputy, ReportStatus
 from paxos_ray.wire.settings import DEPUTY, SECOND_DEPUTY
@@ -60,6 +60,7 @@ async def survey(
     government, unknown = router.government, router.discovery.unknown
     dead = () if government is None else dead_citizens(government, router.members, unknown)
     membership.disks.note_unusable(filter(None, reports))
+    events = router.events.known.events
     return IslandReport(
         pid=os.getpid(),
         node=membership.nodes.here,
@@ -70,7 +71,7 @@ async def survey(
         refused=router.queue.refused,
         citizen_reports=answered,
         nodes=_living_nodes(membership.nodes, hosts, answered),
-        events=to_rows(router.events.known.events[-EVENTS_IN_STATUS:]),
+        events=to_rows(events[-EVENTS_IN_STATUS:]),
         writes_held=router.queue.pause_reason,
         stalled_s=router.queue.stalled_s,
         lost_environments=hosts.environments.lost.copy(),
@@ -87,7 +88,26 @@ async def survey(
         dead_citizens=dead,
         has_lost_all_citizens=government is None and await _has_lost_all(router, membership.nodes),
         disk_problems=membership.disks.problems(),
+        is_growth_planned=_is_growth_planned(events),
     )
+
+
+def _is_growth_planned(events: Iterable[IslandEvent]) -> bool:
+    """Return whether the island got a new target, and lost no citizen, since it was last healthy.
+
+    Events outlive the relay that received the request, so a failover does not change the answer.
+    """
+    is_requested = has_loss = False
+    for event in events:
+        if event.kind == "healthy":
+            is_requested = has_loss = False
+        elif event.kind in ("launched", "scaling"):
+            is_requested = True
+        elif event.kind == "left":  # a relay that missed a loss records it as a departure
+            is_requested = False
+        elif event.kind in ("died", "removed", "join_failed") and event.severity != "info":
+            has_loss = True
+    return is_requested and not has_loss
 
 
 async def _has_lost_all(router: Router, nodes: Nodes) -> bool:

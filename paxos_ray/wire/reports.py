@@ -379,6 +379,7 @@ class IslandReport:
     dead_citizens: tuple[str, ...] = ()  # the government's citizens that Ray has declared dead
     has_lost_all_citizens: bool = False  # whether a restarted coordinator found none alive
     disk_problems: dict[str, str] = field(default_factory=dict)  # node ID -> `Disks.problems`
+    is_growth_planned: bool = False  # whether missing citizens were requested rather than lost
 
     @property
     def level(self) -> int | None:

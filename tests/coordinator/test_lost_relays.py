@@ -484,6 +484,36 @@ def test_a_client_that_cannot_reach_the_coordinator_still_gets_its_report(role):
     play(scenario, 3, 4)
 
 
+@pytest.mark.parametrize("fault", ["stall", "restart", "loss"])
+def test_planned_growth_is_an_incident_only_if_a_replica_is_lost(fault, monkeypatch):
+    async def scenario(island):
+        monkeypatch.setattr("tests.virtual.cluster.START_S", 25.0)
+        await island.scale(5)
+        coordinator = island.cluster.names[COORDINATOR].process
+        if fault == "loss":
+            island.cluster.names[CITIZEN + island.government.parliament[-1]].process.end()
+        elif fault == "restart":
+            await asyncio.sleep(1.0)
+            with monkeypatch.context() as patch:
+                patch.setattr("tests.virtual.cluster.START_S", 1.5)
+                coordinator.end()
+                await until(lambda: coordinator.actor.restarts)
+        else:
+            coordinator.freeze()
+            await asyncio.sleep(4.0)
+            coordinator.thaw()
+        await asyncio.sleep(17.0)
+        health, reason = health_of(NAME, await island.report())
+        assert health == "degraded"
+        assert (reason == "It is growing as planned: 3 of 5 replicas are ready.") != (
+            fault == "loss"
+        ), reason
+        assert bool(await island.events("degraded")) == (fault == "loss")
+        assert fault == "loss" or await island.events("deputy")
+
+    play(scenario, 3, 5)
+
+
 def test_a_pause_without_any_relay_is_recorded_once():
     async def scenario(island):
         relays = [island.cluster.names[name].process for name in (COORDINATOR, DEPUTY)]

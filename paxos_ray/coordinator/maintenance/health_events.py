@@ -7,7 +7,13 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from paxos_ray.coordinator.health import Health, degrading_alarms_in, health_of, why_too_small
+from paxos_ray.coordinator.health import (
+    Health,
+    degrading_alarms_in,
+    health_of,
+    why_too_small,
+    with_address,
+)
 from paxos_ray.coordinator.relaying.event_recorder import EventRecorder
 from paxos_ray.durable.status import describe_latest_failure, status_of
 from paxos_ray.machines.actors.schema.answers import Summary
@@ -68,13 +74,14 @@ class FailureEvents:
         self._events = events
         self._groups: dict[str, _RecordedFailures] | None = None
 
-    def on_summaries(self, summaries: Mapping[str, Summary], now: float) -> None:
+    def on_report(self, report: IslandReport, now: float) -> None:
         """Process the summaries of all groups. `now` is the monotonic time."""
+        summaries = report.groups
         known = self._inherited(summaries) if self._groups is None else self._groups
         self._groups = {name: known.get(name) or _RecordedFailures(0) for name in summaries}
         for name, recorded in self._groups.items():
             if now >= recorded.due:
-                self._check(name, summaries[name], recorded, now)
+                self._check(name, summaries[name], recorded, now, report)
 
     def _inherited(self, summaries: Mapping[str, Summary]) -> dict[str, _RecordedFailures]:
         """Return initial counts that skip failures recorded by an earlier coordinator."""
@@ -85,7 +92,14 @@ class FailureEvents:
             if name in names
         }
 
-    def _check(self, name: str, summary: Summary, recorded: _RecordedFailures, now: float) -> None:
+    def _check(
+        self,
+        name: str,
+        summary: Summary,
+        recorded: _RecordedFailures,
+        now: float,
+        report: IslandReport,
+    ) -> None:
         total = summary.get("failures", 0)
         new = total - recorded.failures
         recorded.failures = total  # the total drops if the group was retired and redeployed
@@ -104,7 +118,7 @@ class FailureEvents:
             command = shlex.join(["paxos-ray", "runs", "ls", self._island, name])
             # The failures that this event counts may have been retried or delivered since.
             detail = f"One of the remaining failed runs is {latest}. "
-            detail += f"List them with `{command} --state failed`."
+            detail += with_address(f"List them with `{command} --state failed`.", report)
         fields = {"subject": name, "title": title, "detail": detail}
         self._events.record(RUNS_FAILED, "warning", f"{title} {detail}", **fields)
 
@@ -139,7 +153,7 @@ class HealthEvents:
         self._check_alarms(report)
         self._check_health(report)
         if report.citizen_reports:  # otherwise the groups are unknown
-            self._failures.on_summaries(report.groups, self._clock())
+            self._failures.on_report(report, self._clock())
 
     def _check_alarms(self, report: IslandReport) -> None:
         now = self._clock()
@@ -188,10 +202,12 @@ class HealthEvents:
         elif health == "down" and self._events.was_isolated_after(wall_time - REJOIN_S):
             return  # the survey only shows what this relay can reach
         else:
+            lacks_only_citizens = reason == why_too_small(report)
             is_planned = {event.severity for event in causes} == {"info"}
+            is_planned |= lacks_only_citizens and report.is_growth_planned
             waited_s, underway = now - self._health[1], report.progress.underway
             is_due = waited_s >= (PLANNED_CHANGE_S if is_planned else UNHEALTHY_AFTER_S)
-            is_growing = is_planned and underway and reason == why_too_small(report)
+            is_growing = is_planned and underway and lacks_only_citizens
             if is_due and is_growing and waited_s < GROWING_S:
                 if now - self._progress_at >= PLANNED_CHANGE_S:
                     self._progress_at = now

@@ -18,7 +18,7 @@ from paxos_ray.coordinator.relaying.event_log import EventLog
 from paxos_ray.island.status import status_from_report
 from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.wire.reports import IslandReport
-from paxos_ray.wire.settings import Settings
+from paxos_ray.wire.settings import Settings, TargetSize
 from tests.coordinator.reports import GOVERNMENT, NODES, report
 from tests.durable.group_summary import BACKLOG, SUMMARY
 
@@ -142,6 +142,17 @@ def test_failed_runs_raise_an_alarm_and_leave_the_island_healthy() -> None:
     assert scene.show(with_failures(1), 20) == ["healthy"]
 
 
+@pytest.mark.parametrize(("is_embedded", "option"), [(True, " --address /state"), (False, "")])
+def test_the_command_that_lists_failed_runs_finds_the_island(
+    is_embedded: bool, option: str
+) -> None:
+    scene, given = Scene(), with_failures(1)
+    progress = replace(given.progress, settings=Settings(storage="/state/shop"))
+    scene.show(replace(given, progress=progress, is_embedded=is_embedded), 1)
+    (event,) = (each for each in scene.log.known.events if each.kind == "runs_failed")
+    assert f"`paxos-ray runs ls shop carts --state failed{option}`" in event.text
+
+
 def test_later_failures_are_aggregated_into_a_few_events() -> None:
     scene = Scene()
     scene.show(with_failures(1), 2)
@@ -255,6 +266,31 @@ def test_an_island_that_is_adding_citizens_reports_its_progress_once_a_minute(
     assert scene.log.known.events[-1].text == "The island is still growing: d is starting."
     assert caplog.text.count("still growing") == 1
     assert scene.show(growing, 600) == ["scaling"] * 8 + ["degraded"]
+
+
+def planned(given: IslandReport) -> IslandReport:
+    progress = replace(given.progress, target=TargetSize(2, 5), underway=("d is starting",))
+    return replace(given, progress=progress, is_growth_planned=True)
+
+
+def test_a_failover_does_not_make_planned_growth_an_incident() -> None:
+    scene = Scene(IslandEvent(time.time(), "deputy", "warning", ""))
+    assert scene.show(planned(report()), 90) == ["scaling"]
+    assert scene.show(planned(report("ab")), 1) == ["degraded"]
+
+
+@pytest.mark.parametrize(
+    ("given", "reason"),
+    [
+        (report(), "It is growing as planned: 3 of 5 replicas are ready."),
+        (report("ab"), "Replica c is not responding"),
+        (with_dead(1), "1 message to objects is dead"),
+        (report(stores={"carts": {**SUMMARY, "wanted": 2}}), "1 of 2 hosts"),
+    ],
+)
+def test_growth_is_the_reason_only_if_there_is_no_other(given: IslandReport, reason: str) -> None:
+    health, found = health_of("shop", planned(given))
+    assert health == "degraded" and reason in found
 
 
 def test_restarted_citizens_and_lost_nodes() -> None:
