@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, override
 
 import typer
@@ -35,6 +36,7 @@ from paxos_ray.island.viewer import Viewer, record_page_action
 if TYPE_CHECKING:
     from paxos_ray import Island, Run, RunStep
 
+_MAX_FAMILY_READS = 20
 _MAX_LISTED_STEPS = 500
 _NEW_KEYS = {"": None, "--new-keys": True, "--same-keys": False}
 _AWAITED_SIGNAL = re.compile(r"the signal '([^'\\]+)'")
@@ -258,10 +260,11 @@ class _Cancel(_RunAction):
             return repeated
         # The store does not report the options of a pending cancellation, but its event does.
         is_repeat = is_pending and _event_text(self, island) in (e.text for e in island.events())
+        reaches_children = bool(self.children) and _may_have_open_descendants(island, run)
         if run.cancel(force=bool(self.force), children=bool(self.children)):
             return repeated if is_repeat else Outcome("Cancellation requested.")
         # Cancelling an ended run still reaches its children and stops its handler's retries.
-        if self.children and family_of(run, is_whole=False).total:
+        if reaches_children:
             remark = "The run had already ended, so only its open descendants are affected."
         elif run.status(timeout_s=TIMEOUT_S).state == "failed":
             remark = "The run had already failed, so this only keeps a handler from retrying it."
@@ -275,6 +278,18 @@ class _Cancel(_RunAction):
             with suppress(paxos_ray.UnknownMethod):  # an earlier release cannot tell
                 return Viewer(island).pending(self.object, run.key, run.id, 1)[0]
         return False
+
+
+def _may_have_open_descendants(island: Island, run: Run[Any]) -> bool:
+    """Return False only if a few reads show that every descendant is beyond cancelling."""
+    runs = [run]
+    for each in islice(runs, _MAX_FAMILY_READS):
+        family = family_of(each, is_whole=False)
+        states = {child.status.state for child in family.children}
+        if family.total > len(family.children) or states - {"completed", "cancelled"}:
+            return True
+        runs += (island.actors(group).run(it.key, it.id) for group, it in family.children)
+    return len(runs) > _MAX_FAMILY_READS
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -475,7 +490,8 @@ def _perform(action: Action, island: Island) -> dict[str, Any]:
         raise
     if outcome.is_partial:
         text += f" {outcome.message}"
-    if outcome.has_effect and not record(text, action.request_id or uuid.uuid4().hex):
+    event_id = action.request_id if isinstance(action, _Signal) else ""  # others apply each time
+    if outcome.has_effect and not record(text, event_id or uuid.uuid4().hex):
         warnings.append("The action succeeded, but its event could not be recorded.")
     if folders.lacks_program(action.island):
         warnings.append("No program is running the island. Work resumes when one starts.")

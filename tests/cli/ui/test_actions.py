@@ -63,6 +63,10 @@ class Order:
     async def pinned(self):
         await step(charge)
 
+    @paxos_ray.workflow
+    async def delegate(self, method, *args):
+        getattr(paxos_ray.context().actors[f"{paxos_ray.context().key}+"], method).send(*args)
+
     def bill(self):
         charge()
 
@@ -303,6 +307,25 @@ def test_cancelling_an_ended_run_is_recorded_only_if_it_matters(embedded, act):
     act("cancel", run="declined")
     (event,) = recorded(embedded)
     assert "had already failed" in event
+
+
+def test_cancelling_an_ended_family_is_recorded_only_while_a_member_is_open(embedded, act):
+    start(embedded, "delegate", "completed", "delegate", "approve")
+    orders = embedded.actors("orders")
+    soon.until(lambda: [run.state for run in orders.runs()].count("completed") == 2)
+    soon.until(lambda: list(orders.runs(state="waiting")))
+    assert "open descendants" in act("cancel", children="on")["message"]
+    soon.until(lambda: list(orders.runs(state="cancelled")))
+    assert "nothing changed" in act("cancel", children="on")["message"]
+    assert len(recorded(embedded)) == 1
+
+
+def test_a_retry_that_is_confirmed_twice_is_recorded_twice(embedded, act):
+    run = start(embedded, "place", "failed")
+    for _ in range(2):
+        act("retry", request_id="a")
+        reaches(run, "failed")
+    assert len(recorded(embedded)) == 2
 
 
 def test_a_retry_or_its_replay_is_not_a_problem(embedded):
