@@ -12,6 +12,7 @@ from paxos_ray.cli.commands.run_output import (
     SHOWN_NAMES,
     TOTALS_COLUMNS,
     duration,
+    pending_text,
     remark,
     totals_by_name,
     totals_row,
@@ -180,8 +181,8 @@ class RunSheets:
         }
         if run.version:
             facts["Version"] = version_text(run)
-        if not run.has_ended:
-            facts |= _pending(request, run)
+        if pending := pending_text(request.viewer, request.name, run):
+            facts["Pending"] = pending
         start = int(request.start or 0)
         page = timeline.page_of(journal.rows, request.choice, request.search, start, now)
         family = request.viewer.family(request.name, run.key, id, PAGE_ROWS)
@@ -202,19 +203,6 @@ class RunSheets:
         tables = [_outcome(group, history, is_stopped), _totals(history.steps, is_stopped)]
         self._last = last = _Journal(source, time.monotonic(), history.status, rows, tables)
         return last
-
-
-def _pending(request: Request, run: RunStatus) -> dict[str, str]:
-    try:
-        is_cancelled, signals = request.viewer.pending(request.name, run.key, run.id, PAGE_ROWS + 1)
-    except paxos_ray.UnknownMethod:
-        return {"Pending": "unknown until the island is upgraded"}
-    parts = ["cancellation"] if is_cancelled else []
-    if signals:
-        parts.append(
-            f"over {PAGE_ROWS} signals" if signals > PAGE_ROWS else texts.count(signals, "signal")
-        )
-    return {"Pending": ", ".join(parts)} if parts else {}
 
 
 def _offers(run: RunStatus) -> list[Offer]:
