@@ -8,9 +8,9 @@ ROOT = Path(__file__).resolve().parent.parent
 EXAMPLE = re.compile(r"^ *```python\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 
 
-def programs(page: str) -> list[str]:
+def programs(page: str, root: Path = ROOT) -> list[str]:
     """Return the Python examples in a page or module, given its path in the repository."""
-    text = (ROOT / page).read_text()
+    text = (root / page).read_text()
     return [textwrap.dedent(example) for example in EXAMPLE.findall(text)]
 
 

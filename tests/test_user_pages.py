@@ -1,16 +1,11 @@
 """The pages for users: each Python example is run, and prints what its comments say."""
 
-import ast
-import asyncio
-import inspect
 import os
 import re
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 
 import pytest
 import ray
@@ -19,32 +14,10 @@ import paxos_ray
 import paxos_ray.testing
 from paxos_ray import Island
 from tests.shown import ROOT, not_printed, programs
+from tests.support.guide_pages import ON_AN_ISLAND, run, run_on
 from tests.support.logged_errors import python_path
 
 DOCS = ROOT / "docs"
-ON_AN_ISLAND = (
-    *("actors", "async", "classes", "collections", "workflows", "determinism", "objects"),
-    *("many-runs", "ray-steps", "reads", "sessions", "streams", "tenants", "types"),
-    *("failures", "new-code", "erasing", "several-islands", "porting"),
-)
-
-
-def run(page: str, names: dict[str, Any], capsys: pytest.CaptureFixture[str]) -> None:
-    """Run the examples of a page in order, and check their output. They may use `await` outside of
-    functions."""
-    shown = programs(f"docs/{page}.md")
-    assert shown
-    capsys.readouterr()
-    with asyncio.Runner() as runner:
-        for program in shown:
-            flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
-            code = compile(program, page, "exec", flags, dont_inherit=True)
-            if code.co_flags & inspect.CO_COROUTINE:
-                runner.run(eval(code, names))
-            else:
-                exec(code, names)
-            printed = capsys.readouterr().out
-            assert not_printed(program, printed) == [], printed
 
 
 @pytest.fixture(scope="module")
@@ -54,32 +27,10 @@ def shop(cluster: str) -> Iterator[Island]:
     island.shutdown()
 
 
-@pytest.fixture
-def serve(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A stand-in for Ray Serve, which the tests do not install. It creates a deployment in this
-    process, and calls it once."""
-
-    def deployment(**_: Any) -> Any:
-        def mark(cls: Any) -> Any:
-            cls.bind = classmethod(lambda cls, *arguments: cls(*arguments))
-            return cls
-
-        return mark
-
-    module: Any = ModuleType("ray.serve")
-    module.deployment = deployment
-    module.run = lambda app: asyncio.run(app(None))
-    monkeypatch.setitem(sys.modules, "ray.serve", module)
-    monkeypatch.setattr(ray, "serve", module, raising=False)
-
-
 @pytest.mark.slow
-@pytest.mark.usefixtures("serve")
 @pytest.mark.parametrize("page", ON_AN_ISLAND)
 def test_examples_on_an_island(page: str, shop: Island, capsys: pytest.CaptureFixture[str]) -> None:
-    run(page, {"__name__": "page", "paxos_ray": paxos_ray, "island": shop}, capsys)
-    for name in shop.objects():  # so that each page starts with an empty island
-        shop.retire(name)
+    run_on(shop, programs(f"docs/{page}.md"), capsys)
 
 
 def run_alone(program: str, folder: Path) -> str:
@@ -106,7 +57,7 @@ def test_getting_started_on_ray(
     """Runs after the other pages, and frees the island's name for the next tests."""
     monkeypatch.setattr(paxos_ray, "embed", lambda name, storage: shop)
     try:
-        run("getting-started", {"__name__": "page"}, capsys)
+        run(programs("docs/getting-started.md"), capsys)
     finally:
         shop.shutdown()
 
@@ -124,7 +75,7 @@ def test_islands_that_come_back(
     """Runs after the island of the other pages has stopped, because it has the same name."""
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(ray, "init", lambda: None)
-    run(page, {"__name__": "page"}, capsys)
+    run(programs(f"docs/{page}.md"), capsys)
     paxos_ray.attach("shop").shutdown()
 
 

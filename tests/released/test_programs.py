@@ -1,4 +1,4 @@
-"""The previous release's examples and the programs in its README still run, unchanged.
+"""The previous release's examples, and the programs in its README and guides, still run unchanged.
 
 Most of them are the same as today's. Those have their own tests, and are left out here.
 """
@@ -15,7 +15,10 @@ from pathlib import Path
 import pytest
 import ray
 
+import paxos_ray
 from tests.released.installed import SERVED, archived
+from tests.shown import programs
+from tests.support.guide_pages import ON_AN_ISLAND, run_on
 from tests.support.logged_errors import python_path
 
 pytestmark = pytest.mark.slow
@@ -60,3 +63,19 @@ def test_the_programs_that_have_changed_since_still_run(tmp_path: Path) -> None:
                 timeout=LIMIT_S,
             )
             assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+@pytest.mark.usefixtures("cluster")
+def test_the_guides_that_have_changed_since_still_run(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A page runs as a whole, because its examples build on each other."""
+    archived(SERVED, "docs").extractall(tmp_path)
+    island = paxos_ray.launch("shop")
+    try:
+        for page in (f"docs/{name}.md" for name in ON_AN_ISLAND):
+            shown = programs(page, tmp_path) if (tmp_path / page).exists() else []
+            if not {*map(code, shown)} <= {*map(code, programs(page))}:
+                run_on(island, shown, capsys)
+    finally:
+        island.shutdown()
