@@ -129,6 +129,7 @@ class World:
         read = self.read()
         self.asked().answers(0, at(0))
         read.result(SOON_S)
+        settle()  # the read leaves after its result is set
         self.left.clear()
         return self
 
