@@ -265,7 +265,8 @@ class StandardCall[**P, R](Method[R]):
         return f"{self._machine_method!r} of {self._object!r}"
 
     def _load_verb(self, method: MachineMethod[P, R]) -> None:
-        self._machine_method, self._delay_ms = method, 0
+        self._machine_method = method
+        self._delay_ms = 0
 
     _verb = property(fset=_load_verb)  # the slot's name in pickles from 0.5
 
