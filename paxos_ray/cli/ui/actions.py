@@ -282,6 +282,8 @@ class _Cancel(_RunAction):
 
 def _may_have_open_descendants(island: Island, run: Run[Any]) -> bool:
     """Return False only if a few reads show that every descendant is beyond cancelling."""
+    if not run.status(timeout_s=TIMEOUT_S).has_ended:  # cancel it without reading its family
+        return True
     runs = [run]
     for each in islice(runs, _MAX_FAMILY_READS):
         family = family_of(each, is_whole=False)
